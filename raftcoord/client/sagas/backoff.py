@@ -5,10 +5,13 @@ one backoff. Each derives it from the attempts that the cluster has recorded. Th
 rest of a delay on its own clock, because the time of a `MemoryCluster` stands still.
 
 A failure that is not recorded, as in an outage, delays only the process that has seen it.
+
+During a deployment, some processes lack a step. Their failures would use up its attempts and
+lengthen its delay, so they leave it to the others for a while.
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -18,6 +21,8 @@ from raftcoord.client.runtime.clock import now
 MIN_BACKOFF, MAX_BACKOFF = 1.0, 300.0
 """Default bounds of the delay in seconds, as for the leader's requests."""
 MAX_DOUBLINGS: Final = 32
+UNKNOWN_STEP_DELAY: Final = 15.0
+"""Seconds for which a step must be due before a process that lacks it reports that as a failure."""
 
 View = Mapping[str, Any]
 """A transaction as the HTTP API returns it."""
@@ -44,23 +49,28 @@ class _Delay:
     """The delay of one function.
 
     Attributes:
-        interval: seconds from its last failure to `due`.
         due: time of the next attempt, by `now`.
+        interval: seconds from its last failure to `due`.
         seen: `failures` and `age` of the last record.
         is_recorded: that record includes the last failure, so it may shorten the delay.
     """
 
+    due: float
     failures: int = 0
     interval: float = 0.0
-    due: float = -math.inf
     seen: tuple[int, float] | None = None
     is_recorded: bool = False
 
 
 class Backoff:
-    """The delays of one run's functions, as one process knows them."""
+    """The delays of one run's functions, as one process knows them.
 
-    def __init__(self) -> None:
+    Args:
+        steps: the names of the steps that this process has.
+    """
+
+    def __init__(self, steps: Container[str]) -> None:
+        self._steps = steps
         self._delays: dict[tuple[str | None, str], _Delay] = {}
 
     def failed(self, view: View, name: str) -> None:
@@ -78,7 +88,10 @@ class Backoff:
 
     def remaining_for(self, view: View, name: str) -> float:
         """Return the seconds until a step, or its undo after an abort, may run."""
-        return max(self._delay(view, name).due - now(), 0.0)
+        due = self._delay(view, name).due
+        if name not in self._steps and view["decision"] != "commit":  # a commit calls no function
+            due += UNKNOWN_STEP_DELAY
+        return max(due - now(), 0.0)
 
     def remaining(self, view: View) -> float:
         """Return the seconds until any function of the run may run."""
@@ -86,7 +99,7 @@ class Backoff:
 
     def _delay(self, view: View, name: str) -> _Delay:
         """Return the delay of a function, updated from the attempts in this view."""
-        delay = self._delays.setdefault((view["decision"], name), _Delay())
+        delay = self._delays.setdefault((view["decision"], name), _Delay(due=now()))
         recorded = _recorded(view, name)
         if recorded is None:
             return delay

@@ -124,7 +124,7 @@ class SagaWorker:
             adapter.connection, urls, options, "in_order", timeout, any_participants=True
         )
         saga = self._attach(await adapter.request(begin))
-        backoff = self._left.pop(saga._view.get("uid", ""), None) or Backoff()
+        backoff = self._left.pop(saga._view.get("uid", ""), None) or Backoff(self._steps)
         while not has_reached(saga._view, "finished"):
             is_busy = not backoff.remaining(saga._view) and not await self._attempt(saga, backoff)
             if has_reached(saga._view, "finished"):
@@ -180,7 +180,9 @@ class SagaWorker:
     async def _start_due(self, concurrency: int, *, once: bool) -> None:
         views = await self.adapter.request(self._list_unfinished())
         create = NoBackoff if once else Backoff
-        self._backoffs = {number: self._backoffs.get(number) or create() for number in views}
+        self._backoffs = {
+            number: self._backoffs.get(number) or create(self._steps) for number in views
+        }
         await self._join(keep=concurrency)
         for number, name in self._late_results.copy():  # the jobs' threads change the original
             if number not in views and number not in self._jobs:
@@ -292,9 +294,7 @@ class SagaWorker:
     async def _report(self, saga: Tracked, name: str, error: Exception, backoff: Backoff) -> None:
         """Delay a failed step or undo, and record it in the cluster if that is possible now."""
         backoff.failed(saga._view, name)
-        text = "".join(traceback.format_exception_only(error)).strip()
-        text = text[:MAX_ERROR].encode(errors="backslashreplace").decode()
-        body = {"participant": name, "error": text, "decision": saga.decision}
+        body = {"participant": name, "error": _summary(error), "decision": saga.decision}
         target = f"/v1/transactions/{saga.id}/failures"
         with suppress(RaftcoordError):  # an older cluster lacks the route
             await self.adapter.request(self.adapter.connection.request("POST", target, body))
@@ -325,7 +325,8 @@ class SagaWorker:
         name = message.participant
         if (step := self._steps.get(name)) is None:
             raise LookupError(
-                f"this process has no step {name!r}; keep removed steps with retired=True"
+                f"this process has no step {name!r}; run `work` in a process that has it, and keep"
+                " removed steps with retired=True"
             )
         if saga.decision is None:
             return await self.adapter.call(step._do, message, message.expires_in)
@@ -352,6 +353,18 @@ class SagaWorker:
             expires_in=None if saga.decision else view["expires_in"],
             **{field: view.get(field) for field in ("decision", "reason", "key", "ask", "uid")},
         )
+
+
+def _summary(error: Exception) -> str:
+    """Return an exception in `MAX_ERROR` characters. Its notes, which name remedies, keep half."""
+    described = traceback.TracebackException(type(error), error, None, lookup_lines=False)
+    whole = "".join(described.format_exception_only())
+    described.__notes__ = None
+    message = "".join(described.format_exception_only())
+    notes = whole.removeprefix(message).strip()
+    room = MAX_ERROR - min(len(notes) + 1, MAX_ERROR // 2) if notes else MAX_ERROR
+    text = f"{message[:room].strip()}\n{notes}".strip()
+    return text[:MAX_ERROR].encode(errors="backslashreplace").decode()
 
 
 def _as_stored(result: Any) -> Any:

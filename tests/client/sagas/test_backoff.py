@@ -1,7 +1,7 @@
 """All processes share the backoff of a failed step or undo, in virtual time."""
 
 from collections.abc import Callable, Iterator
-from itertools import pairwise
+from itertools import count, pairwise
 from types import SimpleNamespace
 from typing import Any
 
@@ -260,6 +260,30 @@ def test_a_failing_undo_does_not_delay_those_that_a_dead_process_left(
         saga.run(client, key="42")
     saga.run(client, key="42", wait=0)
     assert calls == ["b", "a", "a"]
+
+
+@each_function
+def test_a_process_of_an_older_version_leaves_a_new_step_to_the_others(
+    client: Client, clock: Clock, function: str
+) -> None:
+    outage, older = Outage(clock, 2, function, retry_interval=3), Saga("order")
+    older.step(print)
+    saga, polls = outage.process(), count()
+    run = saga.run(client, key="42", wait=0)
+
+    def poll_rarely() -> bool:
+        return next(polls) % 5 == 4 and saga.run(client, key="42", wait=0).finished
+
+    work_until(older, client, clock, poll_rarely)
+    run.wait(0)
+    assert [attempt["text"] for attempt in run.attempts["pay"]] == ["OSError"] * 2
+
+
+def test_a_step_that_no_process_has_fails_after_a_while(client: Client, clock: Clock) -> None:
+    run, saga = client.saga({"removed": None}, key="steps/order/42"), Saga("order")
+    saga.step(print)
+    work_until(saga, client, clock, lambda: run.wait(0) or bool(run.attempts["removed"]))
+    assert backoff.UNKNOWN_STEP_DELAY <= clock.time <= backoff.UNKNOWN_STEP_DELAY + worker.POLL
 
 
 def test_a_saga_remembers_a_bounded_number_of_runs(

@@ -25,6 +25,7 @@ from tests.released import ROOT
 @pytest.fixture(autouse=True)
 def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backoff, "MIN_BACKOFF", 0.002)
+    monkeypatch.setattr(backoff, "UNKNOWN_STEP_DELAY", 0.002)
     monkeypatch.setattr(worker, "POLL", 0.002)
 
 
@@ -205,6 +206,14 @@ def test_failures_are_recorded_and_count_across_workers(
         *[(None, r"OSError: gateway \ud800")] * 2,
         ("abort", "KeyError: 7"),
     ]
+
+
+def test_a_long_error_leaves_room_for_its_note(client: Client) -> None:
+    error = OSError("x" * 300)
+    error.add_note("run recovery")
+    (attempt,) = Order(x=[error]).run(client, wait=0).attempts["x"]
+    assert attempt["text"].startswith("OSError: xxx")
+    assert attempt["text"].endswith("x\nrun recovery")
 
 
 def test_steps_work_with_a_node_that_lacks_failures_and_dropped_results(
