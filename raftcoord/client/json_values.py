@@ -2,22 +2,21 @@
 
 The encoders accept more, but a `Decimal` or a UUID comes back as a str, and a set as a list. Keys
 reject such a value. Released programs send them in `meta`, results and elections' values, so those
-are sent as the encoder converts them, with a warning.
+are sent as the encoder converts them, with a warning. What it leaves unconverted is rejected.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-import sys
 import warnings
 from collections.abc import Callable, Mapping, Set
-from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from raftcoord import arguments
+from raftcoord.client.runtime import interpreter
 from raftcoord.errors import Malformed
 
 MAX_DEPTH: Final = 16
@@ -131,8 +130,12 @@ def through_json(value: Any) -> Any:
     return msgspec.json.decode(msgspec.json.encode(value))
 
 
-def warn_of_conversions(field: str, value: object, convert: Convert = through_msgpack) -> None:
-    """Warn of each type in a value that arrives as another. Call it in the program's thread."""
+def check_value(field: str, value: object, convert: Convert = through_msgpack) -> None:
+    """Warn of each type in a value that arrives as another. Call it in the program's thread.
+
+    Raises:
+        WrongType: a part is not converted, so that a node would reject it without naming it.
+    """
     for text in _conversions(field, value, convert):
         _warn(text)
 
@@ -147,22 +150,23 @@ def warn_of_result(participant: str, result: object, convert: Convert = through_
 
 
 def _conversions(field: str, value: object, convert: Convert) -> list[str]:
-    """Describe the first conversion of each type. A value that is rejected or dropped has none."""
+    """Describe the first conversion of each type. Raises WrongType as `check_value` does."""
     first: dict[tuple[type, bool], Mismatch] = {}
+    unconverted: list[Mismatch] = []
 
     def note(mismatch: Mismatch) -> None:
         first.setdefault((type(mismatch.part), mismatch.is_key), mismatch)
 
-    with suppress(Malformed, *_NOT_ENCODABLE):
+    try:
         copy_json(value, note)
         if first:
-            copy_json(convert(value), _reject)
-            return [_describe(field, mismatch, convert) for mismatch in first.values()]
-    return []
-
-
-def _reject(mismatch: Mismatch) -> None:
-    raise ValueError(mismatch.problem)
+            copy_json(convert(value), unconverted.append)
+    except (Malformed, *_NOT_ENCODABLE):
+        return []  # the caller rejects or drops it when it encodes it
+    if unconverted:
+        text = f"{unconverted[0].describe(field)}: {unconverted[0].advice}"
+        raise arguments.WrongType(text, field=field, allowed="a JSON value")
+    return [_describe(field, mismatch, convert) for mismatch in first.values()]
 
 
 def _describe(field: str, mismatch: Mismatch, convert: Convert) -> str:
@@ -174,16 +178,6 @@ def _describe(field: str, mismatch: Mismatch, convert: Convert) -> str:
 
 
 def _warn(text: str) -> None:
-    """Warn at the program's call, which is at a different depth for each of ours."""
-    frame = sys._getframe()
-    while frame.f_back is not None and _is_ours(frame.f_globals.get("__name__")):
-        frame = frame.f_back
     if len(_shown) > MAX_SHOWN:
         _shown.clear()
-    module = frame.f_globals.get("__name__") or "<unknown>"
-    file = frame.f_code.co_filename
-    warnings.warn_explicit(text, UserWarning, file, frame.f_lineno, module, _shown)
-
-
-def _is_ours(module: object) -> bool:
-    return str(module).partition(".")[0] in ("raftcoord", "contextlib")
+    warnings.warn_explicit(text, UserWarning, *interpreter.program_line(), _shown)

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal, NamedTuple, TypedDict
 import msgspec
 
 from raftcoord import arguments
-from raftcoord.client.json_values import warn_of_conversions
+from raftcoord.client.json_values import check_value
 from raftcoord.errors import Malformed
 
 TTL: Final = 15.0
@@ -331,7 +331,7 @@ def _parse(
         cached = _parse_fields_cached(known, wait, **hashable)
     ttl, seconds, fields, reentrant, waits = cached or _parse_fields(known, wait, **hashable)
     if fields:
-        warn_of_values(fields)
+        check_values(fields)
     return AcquireOptions(LockSpec(names, ttl, kind, fields, reentrant, waits), seconds, on_lost)
 
 
@@ -381,7 +381,7 @@ def parse_member_options(
     hooks = {key: fields.pop(key, None) for key in ("on_assigned", "on_revoked", "on_lost")}
     ttl = parse_ttl(fields.pop("ttl", TTL))
     check_fields(fields)
-    warn_of_values(fields)
+    check_values(fields)
     return ttl, fields, hooks
 
 
@@ -444,11 +444,11 @@ def check_fields(fields: Mapping[str, Any]) -> None:
             raise arguments.WrongType(text, field=field, allowed="a JSON value") from error
 
 
-def warn_of_values(options: Mapping[str, Any]) -> None:
-    """Warn if the program's own data in these options arrives with other types."""
+def check_values(options: Mapping[str, Any]) -> None:
+    """Apply `check_value` to the program's own data in these options."""
     for field in ("meta", "value"):
         if field in options:
-            warn_of_conversions(field, options[field])
+            check_value(field, options[field])
 
 
 def check_options(options: Mapping[str, Any], known: type) -> None:

@@ -21,9 +21,9 @@ from raftcoord.client.options import (
     TrackedOptions,
     check_fields,
     check_known,
+    check_values,
     parse_transaction_options,
     parse_ttl,
-    warn_of_values,
 )
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.handles import Handle
@@ -300,7 +300,7 @@ def begin_tracked(
     body = parse_transaction_options(options)
     body |= _participants(urls) | {"timeout": arguments.seconds("timeout", timeout)}
     body |= {"ask": ask} if ask else {"decide": "auto", "votes": dict.fromkeys(urls, "commit")}
-    warn_of_values(body)
+    check_values(body)
     return _begin_or_find(connection, body, any_participants)
 
 

@@ -1,6 +1,7 @@
 """A value that arrives with another type is rejected by keys, and sent with a warning elsewhere."""
 
 import warnings
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -40,39 +41,56 @@ ONLY_IN_RESULTS = [
 ]
 
 
+@pytest.fixture
+def client(cluster: harness.InspectedCluster) -> Iterator[Client]:
+    with cluster.client() as opened:
+        yield opened
+
+
 @pytest.mark.parametrize(("value", "arrived"), CONVERTED)
-def test_meta_is_sent_with_a_warning(raftcoord_client: Client, value: Any, arrived: Any) -> None:
+def test_meta_is_sent_with_a_warning(client: Client, value: Any, arrived: Any) -> None:
     with pytest.warns(UserWarning, match="meta") as seen:
-        run = Order("x", x=[lambda message: message.meta]).run(raftcoord_client, {"a": [value]})
+        run = Order("x", x=[lambda message: message.meta]).run(client, {"a": [value]})
     assert run.results == {"x": {"a": [arrived]}}
     (warning,) = seen
     assert f"meta['a'][0] has the type {type(value).__name__}," in str(warning.message)
     assert f"arrives as {type(arrived).__name__}:" in str(warning.message)
     assert warning.filename == __file__
     with pytest.raises(Malformed, match=type(value).__name__):
-        raftcoord_client.keys.put("a", [value])
+        client.keys.put("a", [value])
 
 
 @pytest.mark.parametrize(("value", "arrived"), [*CONVERTED, *ONLY_IN_RESULTS])
-def test_result_is_sent_with_a_warning(raftcoord_client: Client, value: Any, arrived: Any) -> None:
+def test_result_is_sent_with_a_warning(client: Client, value: Any, arrived: Any) -> None:
     with pytest.warns(UserWarning, match=r"x: result\['a'\] .* arrives as") as seen:
-        run = Order("x", x=[{"a": value}]).run(raftcoord_client)
+        run = Order("x", x=[{"a": value}]).run(client)
     assert (run.results, len(seen)) == ({"x": {"a": arrived}}, 1)
 
 
 @pytest.mark.filterwarnings("error")
-@pytest.mark.parametrize("value", [*[value for value, _ in ONLY_IN_RESULTS], object(), 1 << 70])
-def test_rejected_meta_gets_no_warning(raftcoord_client: Client, value: Any) -> None:
-    with pytest.raises(Malformed, match="meta"):
-        Order().run(raftcoord_client, {"a": value, **PRICE})
+@pytest.mark.parametrize("value", [value for value, _ in ONLY_IN_RESULTS])
+def test_meta_that_a_node_rejects_is_named(client: Client, value: Any) -> None:
+    meta = {**PRICE, "a": value}
+    with pytest.raises(Malformed, match=r"meta\['a'\] (has|is) "):
+        Order().run(client, meta)
+    body = {"participants": ["a"], "timeout": 1, "meta": meta}
+    with pytest.raises(Malformed, match="JSON cannot represent"):
+        client._core.request("POST", "/v1/transactions", body)
 
 
 @pytest.mark.filterwarnings("error")
-def test_values_that_keys_accept_get_no_warning(raftcoord_client: Client) -> None:
+@pytest.mark.parametrize("value", [object(), 1 << 70])
+def test_meta_that_cannot_be_encoded_gets_no_warning(client: Client, value: Any) -> None:
+    with pytest.raises(Malformed, match="meta"):
+        Order().run(client, {**PRICE, "a": value})
+
+
+@pytest.mark.filterwarnings("error")
+def test_values_that_keys_accept_get_no_warning(client: Client) -> None:
     value = {"a": (1, 2.5, None, True, IntEnum("Rank", "FIRST").FIRST), "b": {"ä": []}}
-    raftcoord_client.keys.put("a", value)
-    run = Order("x", x=[value]).run(raftcoord_client, value)
-    assert run.results["x"] == raftcoord_client.keys.get("a")
+    client.keys.put("a", value)
+    run = Order("x", x=[value]).run(client, value)
+    assert run.results["x"] == client.keys.get("a")
 
 
 def test_each_call_with_a_value_warns_at_its_line(driver: Driver) -> None:
@@ -99,10 +117,10 @@ def test_each_call_with_a_value_warns_at_its_line(driver: Driver) -> None:
 
 
 @pytest.mark.filterwarnings("error")
-def test_a_warning_that_is_an_error_prevents_the_begin(raftcoord_client: Client) -> None:
+def test_a_warning_that_is_an_error_prevents_the_begin(client: Client) -> None:
     with pytest.raises(UserWarning, match="Decimal"):
-        Order().run(raftcoord_client, PRICE)
-    assert listed_transactions(raftcoord_client) == []
+        Order().run(client, PRICE)
+    assert listed_transactions(client) == []
 
 
 @pytest.mark.filterwarnings("error")
@@ -119,10 +137,10 @@ def test_a_vote_counts_although_warnings_are_errors(
 
 
 def test_a_warning_is_shown_once_and_remembered_within_a_bound(
-    raftcoord_client: Client, monkeypatch: pytest.MonkeyPatch
+    client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(json_values, "MAX_SHOWN", 5)
     with warnings.catch_warnings(record=True, action="default") as seen:
         for name in "aaabcdefa":
-            raftcoord_client.lock("a", meta={name: Decimal(1), "other": Decimal(2)})
+            client.lock("a", meta={name: Decimal(1), "other": Decimal(2)})
     assert "".join(str(one.message)[len("meta['")] for one in seen) == "abcdefa"

@@ -18,7 +18,7 @@ from raftcoord.client.aio.watches import AsyncWatch
 from raftcoord.client.core import Core
 from raftcoord.client.errors import LockTimeout
 from raftcoord.client.guards import Guard, warn_of_none
-from raftcoord.client.json_values import warn_of_conversions
+from raftcoord.client.json_values import check_value
 from raftcoord.client.locks import elections
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.options import (
@@ -29,9 +29,9 @@ from raftcoord.client.options import (
     TrackedOptions,
     TransactionFields,
     WaitOptions,
+    check_values,
     parse_lock_options,
     parse_retry_timeout,
-    warn_of_values,
 )
 from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, ensure_finished
 from raftcoord.client.runtime.environment import REAL
@@ -223,7 +223,7 @@ class AsyncClient(Handle):
             retention: seconds for which the cluster remembers the claim, up to 30 days.
             meta: JSON object stored with the claim.
         """
-        warn_of_conversions("meta", meta)
+        check_value("meta", meta)
         return await elections.claim_slot(self._binding.locker, name, slot, retention, meta)
 
     def transaction(
@@ -245,7 +245,7 @@ class AsyncClient(Handle):
             **fields: `decide`, `callbacks`, `meta`, `key` and more; see `TransactionFields`.
         """
         warn_of_none(guards)
-        warn_of_values(fields)
+        check_values(fields)
 
         async def begin(locker: Locker) -> TransactionHandle:
             return await TransactionHandle.begin(locker, participants, timeout, ttl, guards, fields)

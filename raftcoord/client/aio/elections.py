@@ -10,7 +10,7 @@ from raftcoord import arguments
 from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.aio.locks import AsyncAcquirable, AsyncGrant
 from raftcoord.client.aio.watches import AsyncWatch
-from raftcoord.client.json_values import warn_of_conversions
+from raftcoord.client.json_values import check_value
 from raftcoord.client.locks import elections
 from raftcoord.client.options import Duration, LeadOptions, parse_lead_options
 from raftcoord.client.runtime.callables import check_callback, ensure_finished
@@ -33,7 +33,7 @@ class AsyncTerm(AsyncGrant):
         Raises:
             NotHolder: the term has ended.
         """
-        warn_of_conversions("value", value)
+        check_value("value", value)
         await elections.proclaim(self._locker.connection, self, value)
 
 

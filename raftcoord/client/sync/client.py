@@ -11,7 +11,7 @@ from raftcoord import arguments
 from raftcoord.client.core import Core, Forkable
 from raftcoord.client.errors import LockTimeout
 from raftcoord.client.guards import Guard, warn_of_none
-from raftcoord.client.json_values import warn_of_conversions
+from raftcoord.client.json_values import check_value
 from raftcoord.client.locks import elections
 from raftcoord.client.options import (
     RETRY_TIMEOUT,
@@ -21,9 +21,9 @@ from raftcoord.client.options import (
     TrackedOptions,
     TransactionFields,
     WaitOptions,
+    check_values,
     parse_lock_options,
     parse_retry_timeout,
-    warn_of_values,
 )
 from raftcoord.client.runtime.callables import IfLocked, check_decorator, decorate, ensure_finished
 from raftcoord.client.runtime.handles import Handle
@@ -228,7 +228,7 @@ class Client(Forkable, Handle):
             retention: seconds for which the cluster remembers the claim, up to 30 days.
             meta: JSON object stored with the claim.
         """
-        warn_of_conversions("meta", meta)
+        check_value("meta", meta)
         claim = elections.claim_slot(self._core.locker, name, slot, retention, meta)
         return self._core.background.run(claim)
 
@@ -251,7 +251,7 @@ class Client(Forkable, Handle):
             **fields: `decide`, `callbacks`, `meta`, `key` and more; see `TransactionFields`.
         """
         warn_of_none(guards)
-        warn_of_values(fields)
+        check_values(fields)
 
         async def begin() -> TransactionHandle:
             locker = self._core.locker

@@ -7,7 +7,7 @@ from typing import Any, TypeVar, Unpack
 
 from raftcoord import arguments
 from raftcoord.client.core import Core, Forkable
-from raftcoord.client.json_values import warn_of_conversions
+from raftcoord.client.json_values import check_value
 from raftcoord.client.locks import elections
 from raftcoord.client.options import Duration, LeadOptions, parse_lead_options
 from raftcoord.client.runtime.callables import check_callback, ensure_finished
@@ -32,7 +32,7 @@ class Term(Grant):
         Raises:
             NotHolder: the term has ended.
         """
-        warn_of_conversions("value", value)
+        check_value("value", value)
         self._core.background.run(elections.proclaim(self._core.connection, self, value))
 
 

@@ -18,8 +18,8 @@ from raftcoord.client.options import (
     MemberOptions,
     RingOptions,
     check_options,
+    check_values,
     parse_member_options,
-    warn_of_values,
 )
 from raftcoord.client.rings.cache import RingCache, RingSnapshot, warn_of_inherited_watch
 from raftcoord.client.rings.handover import Callbacks, RangeCallback, Scope
@@ -106,7 +106,7 @@ class Member(Handle):
             UnknownMember: the member has left the ring, or was removed or replaced.
         """
         check_options(fields, MemberFields)
-        warn_of_values(fields)
+        check_values(fields)
         self._core.background.run(self._membership.update(fields))
 
     def drain(self, timeout: Duration | None = None) -> None:

@@ -15,7 +15,7 @@ import msgspec
 
 from raftcoord import arguments
 from raftcoord.client import Misused
-from raftcoord.client.json_values import warn_of_conversions
+from raftcoord.client.json_values import check_value
 from raftcoord.client.options import (
     DeliveryOptions,
     Duration,
@@ -268,7 +268,7 @@ def _validate(urls: Any, meta: Any, *, needs_urls: bool) -> dict[str, Any]:
             text = f"the URL of {name} {error}"
             raise Malformed(text, field="urls", allowed="http and https URLs") from None
     stored = to_json_value("meta", dict(meta), TransactionBounds.TRANSACTION_META_BYTES)
-    warn_of_conversions("meta", dict(meta), as_stored)
+    check_value("meta", dict(meta), as_stored)
     return {"urls": dict(urls), "meta": stored}
 
 

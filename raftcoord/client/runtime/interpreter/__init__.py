@@ -13,6 +13,8 @@ know who holds a lock and when that holder is gone, and Python has no public API
   `lost` may still be at work, although it has dropped the grant.
 - **Run this in the main thread** (`call_in_main_thread`). Only that thread may install the handlers
   that release locks on SIGTERM, but any thread may create the first client.
+- **Which line has called us?** (`program_line`) A warning must name it, and `stacklevel` cannot
+  skip a varying number of our frames before Python 3.12.
 
 An uncertain answer keeps the lock, and the client only warns. Other packages treat a frame as an
 opaque identity. Each answer is tested on every supported Python; add no further heuristic.
@@ -28,6 +30,7 @@ from raftcoord.client.runtime.interpreter.stacks import (
     has_finished,
     has_other_references,
     has_raised,
+    program_line,
 )
 
 __all__ = [
@@ -42,5 +45,6 @@ __all__ = [
     "has_other_references",
     "has_raised",
     "is_unhandled",
+    "program_line",
     "tracked_exit",
 ]

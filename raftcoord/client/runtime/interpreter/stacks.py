@@ -28,6 +28,8 @@ _JOB_CALLERS: Final = frozenset(
 _CALLERS: Final = _JOB_CALLERS | {("threading", "run"), ("threading", "_bootstrap_inner")}
 _CALLER_NAMES: Final = frozenset(name for _, name in _CALLERS)
 _RETURNS: Final = {opmap[name] for name in ("RETURN_VALUE", "RETURN_CONST") if name in opmap}
+_LIBRARY: Final = ("raftcoord", "contextlib")
+"""Packages whose frames lie between the program's call and our code."""
 _SHOWS_FINISHED: Final = not gc.is_tracked(sys._getframe())
 """Whether the collector tracks a frame only once it has finished, as in CPython 3.11 to 3.14."""
 
@@ -83,6 +85,18 @@ def current_stack() -> Stack:
             generators += (caller,)
         callee, root = root, caller
     return Stack(root, callee, generators, is_job=False)
+
+
+def program_line() -> tuple[str, int, str]:
+    """Return the file, line and module from which the program has called into raftcoord."""
+    frame = sys._getframe()
+    while frame.f_back is not None and _module_of(frame).partition(".")[0] in _LIBRARY:
+        frame = frame.f_back
+    return frame.f_code.co_filename, frame.f_lineno, _module_of(frame)
+
+
+def _module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
 
 
 def frame_of(task: asyncio.Task[Any]) -> FrameType | None:
