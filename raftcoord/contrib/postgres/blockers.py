@@ -29,10 +29,8 @@ from raftcoord.contrib.postgres.identity import PREFIX
 MIN_AGE: Final = 1.0
 """Seconds after which a prepared part may be abandoned. A live one lasts for milliseconds."""
 _LIMIT_SEARCH: Final = f"select {timeouts.limit_waits(1.0)}"
-_REMEDY: Final = (
-    "If its client has died, only recovery releases them: run `raftcoord tx recover` on that"
-    " database, and then retry"
-)
+_REMEDY: Final = "Run `raftcoord tx recover` if the client of a prepared part has died"
+"""It comes first, because the cluster keeps only the start of a step's error."""
 
 MAY_SEARCH: Final = """
 has_table_privilege('pg_prepared_xacts', 'select') and has_table_privilege('pg_locks', 'select')
@@ -116,8 +114,8 @@ def explain(error: BaseException, locks: Rows) -> str | None:
     for lock in map(_Lock._make, locks):
         if lock.explains(context):
             return (
-                f"The prepared part {lock.gid} has held locks in {lock.database} for"
-                f" {lock.age:.0f} s. {_REMEDY}"
+                f"{_REMEDY}: {lock.gid} has held locks in {lock.database} for {lock.age:.0f} s."
+                " Until it is finished, each retry fails too"
             )
     return None
 

@@ -59,7 +59,8 @@ class _Fence(NamedTuple):
             " If this holder was overtaken, acquire again, and repeat the work from its first"
             " read. If a new cluster began below the stored tokens, see cluster.first_token in the"
             " runbook 'Start again after losing all data'. In tests, each cluster is new: put"
-            " `raftcoord_rising_tokens = true` in your pytest configuration"
+            " `raftcoord_rising_tokens = true` in your pytest configuration. If such tests or"
+            " `local chaos` have used a development database, empty its table raftcoord.fences"
         )
         return GuardFailed(text, guard=self._asdict(), present={"token": highest})
 
