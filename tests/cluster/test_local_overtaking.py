@@ -111,21 +111,23 @@ def test_holders_that_may_not_have_begun_their_work_count_only_in_numbers() -> N
     assert gap_in_fencing_test(KINDS, overtaken=ENOUGH_BY_CHANCE, at_work=0) is None
 
 
-def test_only_every_fourth_holder_waits_for_the_release_of_its_successor() -> None:
+@pytest.mark.parametrize("names", ["aaaaa", "abcde"], ids=["one family", "five families"])
+def test_only_every_fourth_holder_waits_for_the_release_of_its_successor(names: str) -> None:
     events: list[str] = []
     successor: list[list[Lease]] = []
+    held: list[Lease] = []
 
     def say(event: str) -> None:
         events.append(event)
         if event.startswith("froze"):
-            successor[:] = [[], *[[Lease("job", 2, None, 0, None)]] * 3]
+            successor[:] = [[], *[[Lease(held[0].subject, 2, None, 0, None)]] * 3]
 
     async def main() -> None:
         async with running("exec sleep 600", 1) as (copy, [pid]):
-            held = [Lease("job", 1, pid, 0, pid)]
             observer = scripted([pid], lambda: successor.pop() if successor else held)
             overtaker, unread = Overtaker(observer, [copy], say), []
-            for _ in range(5):
+            for name in names:
+                held[:] = [Lease(name, 1, pid, 0, pid)]
                 await overtaker.freeze_holder(Random(1), 1, TIMEOUT)
                 unread.append(len(successor))
                 successor.clear()
@@ -204,6 +206,7 @@ def test_lease_that_outlasts_the_deadline_gets_no_turn() -> None:
     [
         ("counter", "counter"),
         ("stock/bolt", "stock/*"),
+        ("report:north", "report:*"),
         ("shop/steps/order/17", "shop/steps/order/*"),
         ("orders/17/lock", "orders/*/*"),
         ("order-5d1c7f0e-8a43-4b6e-9c21-3f7a90b2e6d4", "order-*"),

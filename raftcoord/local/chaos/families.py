@@ -20,7 +20,7 @@ MOST_LISTED = 8
 """Families that a line of the summary names."""
 LONGEST_NAME = 60
 """Characters of a family's name that the summary shows."""
-_VARYING_PART = re.compile(r"(?<=/)[^/]+$|[^\W_]*\d[\w-]*")
+_VARYING_PART = re.compile(r"(?<=[/:])[^/:]+$|[^\W_]*\d[\w-]*")
 """The last part of a path, or an id elsewhere, as in `order-17` or `orders/17/lock`."""
 
 

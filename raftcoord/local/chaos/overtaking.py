@@ -23,7 +23,8 @@ MOMENTS = ((0.0, 0.0), (0.05, 0.15), (1.0, 2.0), None)
 
 The early ones put the stale write between the successor's read and its write, where a check of the
 token at the write alone accepts it. The late ones let it overwrite the successor's work.
-Each family goes through all of them. In a shared cycle, two families would each get only two.
+Each family goes through all of them: in a shared cycle, two families would each get only two. It
+begins where a shared cycle would be, or many families would get only the early ones.
 """
 
 
@@ -41,6 +42,7 @@ class Overtaker:
         self._observer, self._copies, self._say = observer, copies, say
         self._catcher = Catcher(observer, copies)
         self.families = self._catcher.families
+        self._first_moments: dict[str, int] = {}
 
     async def freeze_holder(self, rng: Random, duration: float, seconds: float) -> None:
         """Freeze a holder until it is overtaken, or else any copy for `duration`.
@@ -95,7 +97,9 @@ class Overtaker:
                 return True
             await asyncio.sleep(FAST_POLL_INTERVAL)
             leases = await self._catcher.look()
-        delay = MOMENTS[self.families.overtaken[family_of(lease)] % len(MOMENTS)]
+        family = family_of(lease)
+        first = self._first_moments.setdefault(family, self.overtaken)
+        delay = MOMENTS[(first + self.families.overtaken[family]) % len(MOMENTS)]
         self._record(catch, successor)
         await self._await_moment(delay, successor, rng, deadline)
         return True
