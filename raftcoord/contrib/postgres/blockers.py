@@ -32,22 +32,13 @@ _LIMIT_SEARCH: Final = f"select {timeouts.limit_waits(1.0)}"
 _REMEDY: Final = "Run `raftcoord tx recover` if the client of a prepared part has died"
 """It comes first, because the cluster keeps only the start of a step's error."""
 
-MAY_SEARCH: Final = """
-has_table_privilege('pg_prepared_xacts', 'select') and has_table_privilege('pg_locks', 'select')
-and has_table_privilege('pg_class', 'select') and has_table_privilege('pg_index', 'select')
-and has_function_privilege('pg_prepared_xact()', 'execute')
-and has_function_privilege('pg_lock_status()', 'execute')
-"""
-"""SQL condition under which the role may call `read_locks`, as every role may by default."""
-
-_OLD_PARTS: Final = f"""
-select gid, database::text, transaction, prepared from pg_prepared_xacts
-where database = current_database() and starts_with(gid, '{PREFIX}')
-    and prepared < clock_timestamp() - make_interval(secs => %s)
-"""
 # A part's locks have no pid, and share the virtual transaction of the lock on its transaction id.
 _LOCKS: Final = f"""
-with parts as ({_OLD_PARTS}), locks as (select * from pg_locks)
+with parts as (
+    select gid, database::text, transaction, prepared from pg_prepared_xacts
+    where database = current_database() and starts_with(gid, '{PREFIX}')
+        and prepared < clock_timestamp() - make_interval(secs => %s)
+), locks as (select * from pg_locks)
 select gid, parts.database, date_part('epoch', clock_timestamp() - prepared),
     case when held.mode <> 'AccessShareLock' then relname::text end,
     held.locktype = 'advisory'
@@ -60,8 +51,10 @@ select gid, parts.database, date_part('epoch', clock_timestamp() - prepared),
 from parts
 join locks as own on own.transactionid = parts.transaction and own.pid is null
 join locks as held on held.virtualtransaction = own.virtualtransaction and held.pid is null
-left join pg_class on pg_class.oid = held.relation
-    or pg_class.oid in (select indexrelid from pg_index where indrelid = held.relation)
+cross join lateral (
+    select held.relation union all select indexrelid from pg_index where indrelid = held.relation
+) as locked
+left join pg_class on pg_class.oid = locked.relation
 order by prepared
 """
 
@@ -93,38 +86,24 @@ class _Lock(NamedTuple):
         return self.relation is not None and re.search(quoted, context) is not None
 
 
-def read_locks(db: Driver) -> Rows:
-    """Return the locks of the parts that may be abandoned, oldest first, as rows of `_Lock`."""
-    # Usually there is no such part. `_LOCKS` takes 1.5 ms, and briefly delays other sessions.
-    return db.run(_LOCKS, MIN_AGE) if db.run(_OLD_PARTS, MIN_AGE) else []
-
-
-async def async_read_locks(db: AsyncDriver) -> Rows:
-    """Do the same as `read_locks` on an asynchronous connection."""
-    return await db.run(_LOCKS, MIN_AGE) if await db.run(_OLD_PARTS, MIN_AGE) else []
-
-
-def explain(error: BaseException, locks: Rows) -> str | None:
+def _explain(error: BaseException, locks: Rows) -> str | None:
     """Return the cause of a timeout with its remedy, or None if no part is to blame.
 
     Args:
-        locks: the result of `read_locks`.
+        locks: the rows of `_LOCKS`.
     """
     context = _context_of(error)
     for lock in map(_Lock._make, locks):
         if lock.explains(context):
-            return (
-                f"{_REMEDY}: {lock.gid} has held locks in {lock.database} for {lock.age:.0f} s."
-                " Until it is finished, each retry fails too"
-            )
+            return f"{_REMEDY}: {lock.gid} has held locks in {lock.database} for {lock.age:.0f} s"
     return None
 
 
 def search(db: Driver, error: BaseException) -> str | None:
-    """Read the locks, and `explain` an error. A failure gives None, and aborts the transaction."""
+    """Read the locks, and explain a timeout. A failure gives None, and aborts the transaction."""
     with suppress(Exception):
         db.run(_LIMIT_SEARCH)
-        return explain(error, read_locks(db))
+        return _explain(error, db.run(_LOCKS, MIN_AGE))
     return None
 
 
@@ -148,13 +127,13 @@ async def async_explaining(db: AsyncDriver) -> AsyncIterator[None]:
         if timeouts.is_timeout(error):
             with suppress(Exception):
                 await db.run(_LIMIT_SEARCH)
-                add_note(error, explain(error, await async_read_locks(db)))
+                add_note(error, _explain(error, await db.run(_LOCKS, MIN_AGE)))
         raise
 
 
 def add_note(error: BaseException, cause: str | None) -> None:
-    """Show a cause in the traceback of a driver's error, unless an inner call has found one."""
-    if cause and not any(_REMEDY in note for note in getattr(error, "__notes__", ())):
+    """Show a cause, if there is one, in the traceback of a driver's error."""
+    if cause:
         error.add_note(cause)
 
 

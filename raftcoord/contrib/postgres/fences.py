@@ -15,8 +15,8 @@ from typing import Any, Final, Literal, NamedTuple, get_args
 from raftcoord import arguments
 from raftcoord.client import Misused
 from raftcoord.client.locks.grants import BaseGrant
-from raftcoord.contrib.postgres import blockers, drivers, schema, timeouts
-from raftcoord.contrib.postgres.drivers.base import BaseDriver, Rows
+from raftcoord.contrib.postgres import drivers, schema, timeouts
+from raftcoord.contrib.postgres.drivers.base import BaseDriver
 from raftcoord.contrib.postgres.wrappers import has_not_begun
 from raftcoord.errors import GuardFailed, Malformed
 from raftcoord.server.handling import fields
@@ -25,10 +25,6 @@ Kind = Literal["lock", "election", "other"]
 _MAX_TOKEN: Final = 2**63 - 1
 """Highest value of PostgreSQL's `bigint`."""
 
-# A timeout aborts the caller's transaction, so the locks that could explain it are read beforehand.
-_PROBE: Final = f"""
-select to_regclass(%s) is null, {timeouts.ARE_SET} and {blockers.MAY_SEARCH}
-"""
 # An unchanged token is written too. Above read committed, a successor whose snapshot predates this
 # commit then fails to serialize, instead of reading old rows. The commit must be durable: if a
 # crash lost a reader's token, the former holder could write again.
@@ -39,6 +35,10 @@ returning token, {schema.DURABLE}
 """
 # Frees the rows at once, and prevents a commit if the caller catches GuardFailed too early.
 _ABORT: Final = "do $$ begin raise 'raftcoord: the fencing token is stale'; end $$"
+_BLOCKED: Final = (
+    "The fence waited for another holder, or for a prepared part that needs `raftcoord tx recover`."
+    " To end the transactions of frozen holders, set idle_in_transaction_session_timeout"
+)
 
 
 class _Fence(NamedTuple):
@@ -59,8 +59,9 @@ class _Fence(NamedTuple):
             " If this holder was overtaken, acquire again, and repeat the work from its first"
             " read. If a new cluster began below the stored tokens, see cluster.first_token in the"
             " runbook 'Start again after losing all data'. In tests, each cluster is new: put"
-            " `raftcoord_rising_tokens = true` in your pytest configuration. If such tests or"
-            " `local chaos` have used a development database, empty its table raftcoord.fences"
+            " `raftcoord_rising_tokens = true` in your pytest configuration, or pass first_token="
+            " to a MemoryCluster that you create. If such tests or `local chaos` have used a"
+            " development database, empty its table raftcoord.fences"
         )
         return GuardFailed(text, guard=self._asdict(), present={"token": highest})
 
@@ -105,19 +106,15 @@ def fence(
     db.check_writable()
     if has_not_begun(connection):
         connection.begin()
-    with db.explain_rights("fences"):
-        ((lacks_table, needs_locks),) = db.run(_PROBE, "raftcoord.fences")
-        locks = blockers.read_locks(db) if needs_locks else []
-        with _explain_timeout(locks):
-            if lacks_table:
-                db.run(schema.FENCES)
-            _require_transaction(db)
-            for each in fences:
-                highest = db.run(_STORE, *each.row())[0][0]
-                if highest > each.token:
-                    with suppress(Exception):
-                        db.run(_ABORT)
-                    raise each.stale(highest)
+    with db.explain_rights("fences"), _explain_timeout():
+        db.run(schema.FENCES)
+        _require_transaction(db)
+        for each in fences:
+            highest = db.run(_STORE, *each.row())[0][0]
+            if highest > each.token:
+                with suppress(Exception):
+                    db.run(_ABORT)
+                raise each.stale(highest)
 
 
 async def async_fence(
@@ -139,29 +136,25 @@ async def async_fence(
     db.check_writable()
     if has_not_begun(connection):
         await connection.begin()
-    with db.explain_rights("fences"):
-        ((lacks_table, needs_locks),) = await db.run(_PROBE, "raftcoord.fences")
-        locks = await blockers.async_read_locks(db) if needs_locks else []
-        with _explain_timeout(locks):
-            if lacks_table:
-                await db.run(schema.FENCES)
-            _require_transaction(db)
-            for each in fences:
-                highest = (await db.run(_STORE, *each.row()))[0][0]
-                if highest > each.token:
-                    with suppress(Exception):
-                        await db.run(_ABORT)
-                    raise each.stale(highest)
+    with db.explain_rights("fences"), _explain_timeout():
+        await db.run(schema.FENCES)
+        _require_transaction(db)
+        for each in fences:
+            highest = (await db.run(_STORE, *each.row()))[0][0]
+            if highest > each.token:
+                with suppress(Exception):
+                    await db.run(_ABORT)
+                raise each.stale(highest)
 
 
 @contextmanager
-def _explain_timeout(locks: Rows) -> Iterator[None]:
-    """Add a note to the driver's timeout if one of these locks of prepared parts has caused it."""
+def _explain_timeout() -> Iterator[None]:
+    """Note both causes of a timeout. It aborts the caller's transaction, so no query can tell."""
     try:
         yield
     except Exception as error:
         if timeouts.is_timeout(error):
-            blockers.add_note(error, blockers.explain(error, locks))
+            error.add_note(_BLOCKED)
         raise
 
 

@@ -19,10 +19,6 @@ MIN_TIMEOUT: Final = 200
 """Milliseconds that each statement gets even at the deadline, because ROLLBACK must succeed."""
 MAX_TIMEOUT: Final = 2**31 - 1
 """Most milliseconds that PostgreSQL accepts: almost 25 days, while a saga may take 30."""
-ARE_SET: Final = (
-    "(current_setting('statement_timeout') <> '0' or current_setting('lock_timeout') <> '0')"
-)
-"""SQL condition under which a wait for a lock can time out."""
 _QUERY_CANCELED, _LOCK_NOT_AVAILABLE = "57014", "55P03"
 
 

@@ -183,11 +183,12 @@ def _run_and_prepare(
         if is_early:
             blockers.add_note(error, cause)
             raise
-        advice = cause or (
-            "Retry it. To prevent deadlocks, use the databases and their rows in the same order"
-            " everywhere"
+        # The part's client may also be alive, and wait in a deadlock across databases.
+        remedy = "Retry it" if cause is None else f"{cause}. Otherwise, retry"
+        text = (
+            f"transaction {number} timed out in a database and was aborted. {remedy}. To prevent"
+            " deadlocks, use the databases and their rows in the same order everywhere"
         )
-        text = f"transaction {number} timed out in a database and was aborted. {advice}"
         raise TransactionDecided(
             text, id=number, state="aborted", decision="abort", reason="timeout"
         ) from error

@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 
 from raftcoord.client import Client
 from raftcoord.contrib import postgres
-from raftcoord.contrib.postgres import blockers, schema
+from raftcoord.contrib.postgres import blockers
 from raftcoord.errors import TransactionDecided
 from tests.cluster.harness import wait_for
 from tests.contrib.sagas.helpers import DO
@@ -81,7 +81,7 @@ def time_out(host: Server, raftcoord_client: Client) -> Callable[..., str]:
 
 
 def is_blamed(message: str) -> bool:
-    return GID in message and "raftcoord tx recover" in message and "deadlock" not in message
+    return GID in message and "raftcoord tx recover" in message
 
 
 def shown(error: BaseException) -> str:
@@ -128,7 +128,9 @@ async def fence(db: Service) -> None:
 )
 def test_transaction_names_the_part(abandon, time_out, abandoned: str, waiting: str) -> None:
     abandon(abandoned)
-    assert is_blamed(time_out(waiting))
+    message = time_out(waiting)
+    assert is_blamed(message)
+    assert "in the same order" in message  # a live branch may wait in a deadlock
 
 
 def test_part_is_named_after_a_restart_and_at_the_default_age(
@@ -167,18 +169,18 @@ def test_part_is_named_behind_another_waiter(host: Server, abandon, time_out, fi
 def test_part_is_not_blamed_for_another_programs_locks(abandon, time_out, innocent) -> None:
     abandon(**innocent)
     abandon(DEBIT, gid="another program")
-    assert "deadlock" in time_out(DEBIT)
+    assert "recover" not in time_out(DEBIT)
 
 
 def test_part_of_another_database_is_not_blamed(abandon, time_out) -> None:
     abandon("lock accounts", dbname="west")
     abandon("lock accounts", gid="another program")
-    assert "deadlock" in time_out(DEBIT)
+    assert "recover" not in time_out(DEBIT)
 
 
 def test_part_is_not_blamed_for_a_slow_query(abandon, time_out) -> None:
     abandon(DEBIT)
-    assert "deadlock" in time_out("select pg_sleep(9) from accounts")
+    assert "recover" not in time_out("select pg_sleep(9) from accounts")
 
 
 def test_young_part_is_not_blamed(
@@ -186,9 +188,8 @@ def test_young_part_is_not_blamed(
 ) -> None:
     monkeypatch.setattr(blockers, "MIN_AGE", 600.0)
     abandon(f"{DEBIT}; {FENCE}")
-    assert "deadlock" in time_out(DEBIT)
-    for work in (debit_in_step, fence):
-        assert "recover" not in driver_timeout(host, "psycopg", work)
+    assert "recover" not in time_out(DEBIT)
+    assert "recover" not in driver_timeout(host, "psycopg", debit_in_step)
 
 
 @pytest.mark.parametrize("blocked", ["postgres", "west"])
@@ -227,32 +228,39 @@ def test_lower_timeout_keeps_its_error_and_gets_one_note(
             with pytest.raises(errors.LockNotAvailable) as caught:
                 with postgres.transaction(raftcoord_client, {"east": db}):
                     work()
-            assert [is_blamed(note) for note in caught.value.__notes__] == [True]
+            assert sum(map(is_blamed, caught.value.__notes__)) == 1
             assert GID not in str(caught.value)
 
 
 @each_driver
-@pytest.mark.parametrize("work", [debit_in_step, fence])
-def test_step_and_fence_name_the_part(host: Server, abandon, driver: str, work: Callable) -> None:
+def test_step_names_the_part_and_fence_the_remedy(host: Server, abandon, driver: str) -> None:
     abandon(f"{DEBIT}; {FENCE}")
-    assert is_blamed(driver_timeout(host, driver, work, user="app"))
+    assert is_blamed(driver_timeout(host, driver, debit_in_step, user="app"))
+    assert "raftcoord tx recover" in driver_timeout(host, driver, fence, user="app")
 
 
-@pytest.mark.parametrize("work", [debit_in_step, fence])
-def test_step_and_fence_do_not_blame_another_program(host: Server, abandon, work) -> None:
+def test_step_does_not_blame_another_program(host: Server, abandon) -> None:
     abandon("insert into transfers values (1)")
-    abandon(f"{DEBIT}; {FENCE}", gid="another program")
-    assert "recover" not in driver_timeout(host, "asyncpg", work)
+    abandon(DEBIT, gid="another program")
+    assert "recover" not in driver_timeout(host, "asyncpg", debit_in_step)
 
 
-def test_fence_names_the_part_that_has_created_its_table(host: Server, abandon) -> None:
-    host.do("alter table raftcoord.fences rename to kept")
-    try:
-        abandon(schema.FENCES)
-        assert is_blamed(driver_timeout(host, "psycopg", fence))
-    finally:
-        host.roll_back_prepared()
-        host.do("alter table raftcoord.kept rename to fences")
+def test_part_is_named_among_many_tables_and_with_any_date_style(host: Server, abandon) -> None:
+    with host.connect(autocommit=True) as admin:
+        admin.execute("create database large")
+    with host.connect(dbname="large", autocommit=True) as admin:
+        admin.execute(TABLES)
+        for number in range(40):
+            names = (f"t{number}_{each}" for each in range(50))
+            admin.execute(";".join(f"create table {name} (id int unique)" for name in names))
+    touched = ";".join(f"insert into t0_{each} values (1)" for each in range(50))
+    abandon(f"{touched}; {DEBIT}", dbname="large")
+    options = "-c lock_timeout=20 -c DateStyle=German"
+    with host.connect(dbname="large", options=options) as db:
+        with pytest.raises(errors.LockNotAvailable) as caught, postgres.step(db, DO):
+            postgres.fence(db, name="other", token=1)
+            db.execute(DEBIT)
+    assert is_blamed(shown(caught.value))
 
 
 @pytest.mark.parametrize(
@@ -270,13 +278,10 @@ def test_role_that_may_not_search_gets_the_plain_error(
 ) -> None:
     host.do(f"revoke {right} from public")
     try:
-        with host.connect(user="app", options="-c lock_timeout=20") as db:
-            postgres.fence(db, name="other", token=1)
-        abandon(f"{DEBIT}; {FENCE}")
-        assert "deadlock" in time_out(DEBIT, f"{host.dsn} user=app")
+        abandon(DEBIT)
+        assert "recover" not in time_out(DEBIT, f"{host.dsn} user=app")
         for driver in ("psycopg", "async-psycopg"):
-            for work in (debit_in_step, fence):
-                assert "recover" not in driver_timeout(host, driver, work, user="app")
+            assert "recover" not in driver_timeout(host, driver, debit_in_step, user="app")
     finally:
         host.do(f"grant {right} to public")
 

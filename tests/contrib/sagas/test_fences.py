@@ -65,7 +65,12 @@ def test_a_stale_token_aborts_the_transaction(server: Server, mode: str) -> None
     assert error.detail.startswith(
         f"token 7 of stock is stale: the database has seen token {2**60}"
     )
-    for remedy in ("cluster.first_token", "raftcoord_rising_tokens", "raftcoord.fences"):
+    for remedy in (
+        "cluster.first_token",
+        "raftcoord_rising_tokens",
+        "first_token=",
+        "raftcoord.fences",
+    ):
         assert remedy in str(error).splitlines()[0]
     assert error.fields == {
         "guard": {"kind": "other", "name": "stock", "token": 7},
