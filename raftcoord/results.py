@@ -181,11 +181,13 @@ class FailureState(TypedDict):
         attempts: the number of failed attempts of its current step, undo or confirmation.
         next_in: most seconds until the next attempt is due; 0 if one may be in progress.
         error: the error of the last attempt.
+        retry_requests: how often a caller has asked to skip the backoff since that attempt.
     """
 
     attempts: int
     next_in: float
     error: str
+    retry_requests: int
 
 
 class ParticipantState(TypedDict):

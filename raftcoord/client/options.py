@@ -434,11 +434,11 @@ def parse_ttl(value: Duration) -> float:
     return arguments.seconds("ttl", value, low=MIN_TTL, high=MAX_TTL)
 
 
-def check_fields(fields: Mapping[str, Any]) -> None:
+def check_fields(fields: Mapping[str, Any], encode: Callable[[Any], bytes] = _encode) -> None:
     """Raise WrongType for a field with a value that cannot be encoded."""
     for field, value in fields.items():
         try:
-            _encode(value)
+            encode(value)
         except (TypeError, OverflowError, UnicodeEncodeError, RecursionError) as error:
             text = f"{field} cannot be sent as JSON: {error}"
             raise arguments.WrongType(text, field=field, allowed="a JSON value") from error

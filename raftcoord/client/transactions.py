@@ -272,6 +272,7 @@ def result_fields(result: Any) -> dict[str, Any]:
         return {}
     if result is not DROPPED:
         check_fields({"result": result})
+        check_fields({"result": result}, msgspec.json.encode)  # which allows fewer types of keys
         if len(encoded := msgspec.json.encode(result)) <= MAX_RESULT:
             return {"result": msgspec.json.decode(encoded)}
     return {"result_dropped": True}

@@ -85,6 +85,13 @@ def test_meta_that_cannot_be_encoded_gets_no_warning(client: Client, value: Any)
         Order().run(client, {**PRICE, "a": value})
 
 
+@pytest.mark.parametrize("key", [("bolt", "east"), None, True, frozenset()])
+def test_a_result_with_any_key_does_not_prevent_the_vote(client: Client, key: Any) -> None:
+    order = Order("x", x=[{key: 2}])
+    run = order.run(client, wait=0)
+    assert (run.decision, run.dropped_results, order.calls) == ("commit", ["x"], "x")
+
+
 @pytest.mark.filterwarnings("error")
 def test_values_that_keys_accept_get_no_warning(client: Client) -> None:
     value = {"a": (1, 2.5, None, True, IntEnum("Rank", "FIRST").FIRST), "b": {"ä": []}}

@@ -35,13 +35,13 @@ class _Recorded(NamedTuple):
         failures: their number. Below feature level 7, it stops at the 8 attempts that are kept.
         age: of the transaction at the last one, which tells that one from the next.
         ago: time since the last one.
-        next_in: the cluster's bound of the delay, which a requested retry sets to 0.
+        retry_requests: since the last one; each ends the delay.
     """
 
     failures: int
     age: float
     ago: float
-    next_in: float
+    retry_requests: int
 
 
 @dataclass(slots=True)
@@ -52,7 +52,8 @@ class _Delay:
         due: time of the next attempt, by `now`.
         interval: seconds from its last failure to `due`.
         seen: `failures` and `age` of the last record.
-        is_recorded: that record includes the last failure, so it may shorten the delay.
+        is_recorded: that record includes the last failure, so its age may shorten the delay.
+        retry_requests: those of that record that have been followed.
     """
 
     due: float
@@ -60,6 +61,7 @@ class _Delay:
     interval: float = 0.0
     seen: tuple[int, float] | None = None
     is_recorded: bool = False
+    retry_requests: int = 0
 
 
 class Backoff:
@@ -109,9 +111,12 @@ class Backoff:
             delay.interval = _interval(view, delay.failures)
             delay.due = math.inf
             delay.is_recorded = True
+            delay.retry_requests = 0
         if delay.is_recorded:
-            rest = min(delay.interval - recorded.ago, recorded.next_in)
-            delay.due = min(delay.due, now() + rest)
+            delay.due = min(delay.due, now() + delay.interval - recorded.ago)
+        if delay.retry_requests < recorded.retry_requests:
+            delay.retry_requests = recorded.retry_requests
+            delay.due = min(delay.due, now())
         return delay
 
 
@@ -146,7 +151,7 @@ def _recorded(view: View, name: str) -> _Recorded | None:
         failures=failure.get("attempts", len(ages)),
         age=round(view["age"] - ages[-1], 3),
         ago=ages[-1],
-        next_in=failure.get("next_in", math.inf),
+        retry_requests=failure.get("retry_requests", 0),
     )
 
 

@@ -24,14 +24,15 @@ class Failure(Record, frozen=True):
         decision: the decision that it failed to apply; None for its vote.
         time: cluster time of the last attempt.
         error: error of the last attempt.
-        skips_backoff: a caller has requested a retry since the last attempt.
+        retry_requests: since the last attempt. A flag would not tell a new request from one that a
+            worker has followed, if the report of that attempt was lost.
     """
 
     decision: Vote | None
     attempts: int
     time: int
     error: str
-    skips_backoff: bool = False
+    retry_requests: int = 0
 
 
 class Failures:
@@ -72,7 +73,8 @@ class Failures:
     def retry(self, number: int, names: list[str]) -> None:
         """Make the next attempts of these participants due now."""
         for name, failure in self.of(number, names).items():
-            self._store.put(self.table, (number, name), replace(failure, skips_backoff=True))
+            requested = replace(failure, retry_requests=failure.retry_requests + 1)
+            self._store.put(self.table, (number, name), requested)
 
     def drop(self, number: int, names: list[str]) -> None:
         """Delete the failures of these participants."""

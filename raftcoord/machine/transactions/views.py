@@ -43,7 +43,7 @@ class FailureView(Struct, frozen=True, gc=False):
     attempts: int
     ago: int
     error: str
-    skips_backoff: bool
+    retry_requests: int
 
 
 class AttemptView(Struct, frozen=True, gc=False):
@@ -134,7 +134,7 @@ def view_of(
         for name, one in callbacks.items()
     }
     failing = {
-        name: FailureView(one.attempts, max(time - one.time, 0), one.error, one.skips_backoff)
+        name: FailureView(one.attempts, max(time - one.time, 0), one.error, one.retry_requests)
         for name, one in failures.items()
         if one.decision == record.decision  # a timeout shows in the record before it is collected
     }

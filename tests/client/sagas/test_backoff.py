@@ -4,10 +4,11 @@ from collections.abc import Callable, Iterator
 from itertools import count, pairwise
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from raftcoord.client import Client, Message, Saga, StepRefused, TrackedTransaction
+from raftcoord.client import Client, Forbidden, Message, Saga, StepRefused, TrackedTransaction
 from raftcoord.client.sagas import adapters, backoff, worker
 from raftcoord.commands import COUNTED_FAILURES
 from tests.client.harness import InspectedCluster
@@ -224,7 +225,7 @@ def test_a_requested_retry_skips_one_delay(client: Client, clock: Clock, functio
     assert outage.gaps == [worker.RETRY_POLL, 200]
 
 
-def test_an_unrecorded_failure_delays_its_process_despite_a_requested_retry(
+def test_an_unrecorded_failure_delays_its_process_until_the_next_requested_retry(
     client: Client, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     request = client._core.connection.request
@@ -236,8 +237,19 @@ def test_an_unrecorded_failure_delays_its_process_despite_a_requested_retry(
     saga = outage.process()
     saga.run(client, key="42", wait=0).retry()
     monkeypatch.setattr(client._core.connection, "request", without_reports)
+    saga.run(client, key="42", wait=25).retry()
     saga.run(client, key="42")
-    assert outage.gaps == [0, 20, 40]
+    assert outage.gaps == [0, 20, 5]
+
+
+def test_work_backs_off_if_the_cluster_rejects_its_votes(
+    client: Client, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    outage = Outage(clock, 0)
+    client.saga({"pay": None}, key="steps/order/42")
+    monkeypatch.setattr(TrackedTransaction, "vote", Mock(side_effect=Forbidden("no rule")))
+    work_until(outage.process(), client, clock, lambda: len(outage.times) == 4)
+    assert outage.gaps == [1, 2, 4]
 
 
 def test_a_failing_undo_does_not_delay_those_that_a_dead_process_left(

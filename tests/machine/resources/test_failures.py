@@ -23,7 +23,7 @@ def test_failures_are_counted_until_the_vote_or_the_acknowledgement() -> None:
     sagas = Sagas()
     sagas.begin(called=())
     report(sagas, "a", times=10)
-    assert failures(sagas) == {"a": FailureView(10, 0, "down", skips_backoff=False)}
+    assert failures(sagas) == {"a": FailureView(10, 0, "down", retry_requests=0)}
     sagas.vote("a")
     report(sagas, "b")
     assert list(failures(sagas)) == ["b"]
@@ -40,10 +40,11 @@ def test_retry_lasts_until_the_next_failure() -> None:
     sagas = Sagas()
     sagas.begin(called=())
     report(sagas, "a")
-    sagas.do(c.RetryCallbacks(1))
-    assert failures(sagas)["a"].skips_backoff
+    for _ in range(2):
+        sagas.do(c.RetryCallbacks(1))
+    assert failures(sagas)["a"].retry_requests == 2
     report(sagas, "a")
-    assert not failures(sagas)["a"].skips_backoff
+    assert failures(sagas)["a"].retry_requests == 0
 
 
 @pytest.mark.parametrize("decision", [None, "abort"])

@@ -93,9 +93,13 @@ def _failure(
     context: AppContext, failure: FailureView, options: CallbackOptions
 ) -> results.FailureState:
     interval = Backoff.of(options, MIN_BACKOFF).interval(failure.attempts)
-    left = 0.0 if failure.skips_backoff else interval - seconds_ago(context, failure.ago)
-    next_in = round(max(left, 0.0), 3)
-    return {"attempts": failure.attempts, "next_in": next_in, "error": failure.error}
+    left = 0.0 if failure.retry_requests else interval - seconds_ago(context, failure.ago)
+    return {
+        "attempts": failure.attempts,
+        "next_in": round(max(left, 0.0), 3),
+        "error": failure.error,
+        "retry_requests": failure.retry_requests,
+    }
 
 
 def _attempt(context: AppContext, attempt: AttemptView) -> results.Attempt:
