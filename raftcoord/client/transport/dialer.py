@@ -95,7 +95,7 @@ class Dialer:
         """Connect to a node, by WebSocket if the network allows it.
 
         Raises:
-            Misused: the server is not a raftcoord node, or belongs to another cluster.
+            Misused: the server is no node of this cluster, or the client is closed.
             RaftcoordError: the node rejected the connection.
             One of UNREACHABLE: the node does not respond.
         """
@@ -105,6 +105,7 @@ class Dialer:
                 raise_for_status=check_upgrade,
                 timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT),
             )
+        self._require_open()
         tls = self._tls() or True
         failure: Exception | None = None
         plain = HttpConnection(url, self._http, tls, self._credential)
@@ -126,6 +127,7 @@ class Dialer:
             failure = NoResponse(f"connection closed without a response; {text}", sent=False)
         except self.UNREACHABLE as error:
             failure = error
+        self._require_open()  # closing the client breaks the handshake
         # A proxy may decline WebSockets with an error page, or break the connection.
         plain.is_fallback = failure is not None
         try:
@@ -136,6 +138,11 @@ class Dialer:
             raise failure or error from error
         plain.cluster = self.cluster  # unlike a stream, it is not tied to the node that responded
         return connected
+
+    def _require_open(self) -> None:
+        """Raise Misused after `close`, where aiohttp would raise RuntimeError."""
+        if self._http is not None and self._http.closed:
+            raise Misused("the client is closed", reason="closed")
 
     async def _rule_out_other_cluster(self, plain: HttpConnection, rejection: Response) -> None:
         """Raise Misused if a new client's credential was rejected by another cluster's node."""

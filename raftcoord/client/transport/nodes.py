@@ -267,8 +267,6 @@ class Nodes:
         self._hurry = asyncio.get_running_loop().create_future()
         awaited: list[asyncio.Future[Any]] = [*attempts, self._hurry]
         await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
-        if self.is_closed:  # aiohttp's closed session would fail the attempt with RuntimeError
-            raise Misused("the client is closed", reason="closed")
         for attempt in [attempt for attempt in attempts if attempt.done()]:
             url = attempts.pop(attempt)
             try:
