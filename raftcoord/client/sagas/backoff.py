@@ -22,7 +22,7 @@ MIN_BACKOFF, MAX_BACKOFF = 1.0, 300.0
 """Default bounds of the delay in seconds, as for the leader's requests."""
 MAX_DOUBLINGS: Final = 32
 UNKNOWN_STEP_DELAY: Final = 15.0
-"""Seconds for which a step must be due before a process that lacks it reports that as a failure."""
+"""Seconds for which a step must be due and unlocked before a process that lacks it fails it."""
 
 View = Mapping[str, Any]
 """A transaction as the HTTP API returns it."""
@@ -54,6 +54,7 @@ class _Delay:
         seen: `failures` and `age` of the last record.
         is_recorded: that record includes the last failure, so its age may shorten the delay.
         retry_requests: those of that record that have been followed.
+        unlocked_since: when this process, which lacks the step, found it due and unlocked.
     """
 
     due: float
@@ -62,6 +63,7 @@ class _Delay:
     seen: tuple[int, float] | None = None
     is_recorded: bool = False
     retry_requests: int = 0
+    unlocked_since: float | None = None
 
 
 class Backoff:
@@ -90,10 +92,24 @@ class Backoff:
 
     def remaining_for(self, view: View, name: str) -> float:
         """Return the seconds until a step, or its undo after an abort, may run."""
-        due = self._delay(view, name).due
-        if name not in self._steps and view["decision"] != "commit":  # a commit calls no function
-            due += UNKNOWN_STEP_DELAY
+        delay = self._delay(view, name)
+        due = delay.due
+        if delay.unlocked_since is not None:
+            due = max(due, delay.unlocked_since + UNKNOWN_STEP_DELAY)
         return max(due - now(), 0.0)
+
+    def may_run(self, view: View, name: str) -> bool:
+        """Return whether a step or its undo may run now. Call it with the run's lock held."""
+        delay = self._delay(view, name)
+        is_unknown = name not in self._steps and view["decision"] != "commit"  # that calls nothing
+        if is_unknown and delay.unlocked_since is None and delay.due <= now():
+            delay.unlocked_since = now()
+        return not self.remaining_for(view, name)
+
+    def found_locked(self) -> None:
+        """Note that another process holds the run's lock. If it has died, the others need time."""
+        for delay in self._delays.values():
+            delay.unlocked_since = None
 
     def remaining(self, view: View) -> float:
         """Return the seconds until any function of the run may run."""
@@ -112,6 +128,7 @@ class Backoff:
             delay.due = math.inf
             delay.is_recorded = True
             delay.retry_requests = 0
+            delay.unlocked_since = None
         if delay.is_recorded:
             delay.due = min(delay.due, now() + delay.interval - recorded.ago)
         if delay.retry_requests < recorded.retry_requests:

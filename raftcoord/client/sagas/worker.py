@@ -230,11 +230,13 @@ class SagaWorker:
         lock = self.adapter.client.lock(f"{self._prefix}{saga.id}", ttl=self._ttl)
         grant = await resolve(lock.try_lock())
         if grant is None:
+            backoff.found_locked()
             return False
         try:
             await resolve(saga.wait(0))  # the previous holder may have made progress, or failed
-            while saga.decision is None and grant.remaining() and not backoff.remaining(saga._view):
-                if not await self._do(saga, grant, backoff):
+            while saga.decision is None and grant.remaining():
+                is_due = backoff.may_run(saga._view, saga._view["step"])
+                if not (is_due and await self._do(saga, grant, backoff)):
                     break
             if saga.decision is not None and not has_reached(saga._view, "finished"):
                 await self._finish(saga, grant, backoff)
@@ -303,7 +305,7 @@ class SagaWorker:
         """Acknowledge the decision for each step, after its undo if the saga is aborted."""
         pending = [name for name, one in saga._view["participants"].items() if not one["acked"]]
         for name in reversed(pending):
-            is_due = grant.remaining() and not backoff.remaining_for(saga._view, name)
+            is_due = grant.remaining() and backoff.may_run(saga._view, name)
             if is_due and (saga.decision == "commit" or await self._undo(saga, name, backoff)):
                 await resolve(saga.acknowledge(name))
             elif undoes_in_order(saga._view):

@@ -291,11 +291,26 @@ def test_a_process_of_an_older_version_leaves_a_new_step_to_the_others(
     assert [attempt["text"] for attempt in run.attempts["pay"]] == ["OSError"] * 2
 
 
-def test_a_step_that_no_process_has_fails_after_a_while(client: Client, clock: Clock) -> None:
+@pytest.mark.parametrize("locked", [range(0), range(1, 16), range(10, 40)])
+def test_a_step_that_no_process_has_fails_once_it_has_been_unlocked_for_a_while(
+    cluster: InspectedCluster, client: Client, clock: Clock, locked: range
+) -> None:
+    """Another process holds the lock in some seconds, as a dead one does for its `ttl`."""
     run, saga = client.saga({"removed": None}, key="steps/order/42"), Saga("order")
     saga.step(print)
-    work_until(saga, client, clock, lambda: run.wait(0) or bool(run.attempts["removed"]))
-    assert backoff.UNKNOWN_STEP_DELAY <= clock.time <= backoff.UNKNOWN_STEP_DELAY + worker.POLL
+
+    def has_failed() -> bool:
+        if locked and clock.time == locked.start:
+            grants.append(other.lock("steps/order/1", ttl=600).acquire())
+        elif locked and clock.time == locked.stop:
+            grants.pop().release()
+        run.wait(0)
+        return bool(run.attempts["removed"])
+
+    grants = []
+    with cluster.client() as other:
+        work_until(saga, client, clock, has_failed)
+    assert clock.time == locked.stop + backoff.UNKNOWN_STEP_DELAY + worker.POLL
 
 
 def test_a_saga_remembers_a_bounded_number_of_runs(

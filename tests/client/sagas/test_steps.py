@@ -25,7 +25,7 @@ from tests.released import ROOT
 @pytest.fixture(autouse=True)
 def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backoff, "MIN_BACKOFF", 0.002)
-    monkeypatch.setattr(backoff, "UNKNOWN_STEP_DELAY", 0.002)
+    monkeypatch.setattr(backoff, "UNKNOWN_STEP_DELAY", 0)
     monkeypatch.setattr(worker, "POLL", 0.002)
 
 
