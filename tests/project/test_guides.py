@@ -18,7 +18,7 @@ README = "../README.md"
 PAGES = re.findall(r'"((?:index|start/\w+|guides/\w+)\.md)', (DOCS / "zensical.toml").read_text())
 RUN_ELSEWHERE = {
     "start/install.md": "tests/project/test_first_use.py",
-    "guides/examples.md": "tests/project/test_first_use.py",
+    "guides/examples.md": "tests/project/test_first_use.py",  # and test_shop.py
     "guides/fencing.md": "tests/contrib/test_fencing_guide.py",
     "guides/frameworks.md": "tests/contrib/test_frameworks.py",
     "guides/schedules.md": "tests/contrib/test_frameworks.py",
@@ -28,6 +28,8 @@ RUN_ELSEWHERE = {
 """Pages that need other software → their test. Only the steps that manage the cluster run here."""
 STEP = re.compile(r"^```(\w*)\n(.*?)^```|`(raftcoord local (?:up|down)[^`]*)`", re.M | re.S)
 """A block, or a command within a sentence that starts or stops the cluster."""
+MANAGES = re.compile("raftcoord local (?!chaos)")
+"""A command for the reader's cluster. A chaos run has its own."""
 SHORTCUTS = {
     "python3 -m tests": "",
     "pip install .": "",
@@ -62,7 +64,7 @@ class Tour:
     def follow(self, page: str) -> None:
         for language, block, command in STEP.findall((DOCS / page).read_text()):
             code = block or command
-            if language != "mermaid" and (page not in RUN_ELSEWHERE or "raftcoord local" in code):
+            if language != "mermaid" and (page not in RUN_ELSEWHERE or MANAGES.search(code)):
                 output = self._reader.follow(language or "sh", self._adapt(code))
                 is_program = language == "python" and not code.startswith("#")
                 assert output or not (is_program and "print(" in code), f"no output from:\n{code}"

@@ -41,7 +41,7 @@ ALLOWED = {
     ("chaos.simulation.simulate", "monotonic"),  # measures the real duration of the run
     ("raftcoord.client.transport.terms", "uniform"),  # seeded by `deterministic`
     ("raftcoord.client.transport.retries", "uniform"),
-    ("raftcoord.client.sagas.worker", "uniform"),
+    ("raftcoord.client.sagas.backoff", "uniform"),
 }
 
 
