@@ -33,7 +33,8 @@ class _Recorded(NamedTuple):
 
     Attributes:
         failures: their number. Below feature level 7, it stops at the 8 attempts that are kept.
-        age: of the transaction at the last one, which tells that one from the next.
+        age: below that level, the transaction's age at the last one, which tells that one from the
+            next. Otherwise 0, because two reads can differ by a millisecond.
         ago: time since the last one.
         retry_requests: since the last one; each ends the delay.
     """
@@ -166,7 +167,7 @@ def _recorded(view: View, name: str) -> _Recorded | None:
     failure = part.get("failure", {})
     return _Recorded(
         failures=failure.get("attempts", len(ages)),
-        age=round(view["age"] - ages[-1], 3),
+        age=0.0 if failure else round(view["age"] - ages[-1], 3),
         ago=ages[-1],
         retry_requests=failure.get("retry_requests", 0),
     )
