@@ -1,6 +1,7 @@
 """A client that is closed while one of its calls is connecting."""
 
 import asyncio
+from contextlib import closing, suppress
 
 import pytest
 
@@ -10,19 +11,22 @@ from tests.client.harness import WAIT_TIMEOUT
 
 def test_call_that_is_connecting_raises_misused() -> None:
     async def main() -> None:
-        accepted: asyncio.Queue = asyncio.Queue()
-        silent = await asyncio.start_server(lambda *ends: accepted.put_nowait(ends), "127.0.0.1", 0)
-        address = f"127.0.0.1:{silent.sockets[0].getsockname()[1]}"
-        async with silent, asyncio.timeout(WAIT_TIMEOUT):
-            client = AsyncClient(address, retry_timeout=WAIT_TIMEOUT)
-            call = asyncio.create_task(client.keys.get("a"))
-            reader, writer = await accepted.get()
-            try:
-                await reader.read(1)  # the handshake has begun
+        has_begun = asyncio.Event()
+
+        async def stay_silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            with closing(writer), suppress(ConnectionError):
+                while await reader.read(1024):
+                    has_begun.set()
+
+        server = await asyncio.start_server(stay_silent, "127.0.0.1", 0)
+        with closing(server):
+            async with asyncio.timeout(WAIT_TIMEOUT):
+                address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+                client = AsyncClient(address, retry_timeout=WAIT_TIMEOUT)
+                call = asyncio.create_task(client.keys.get("a"))
+                await has_begun.wait()
                 await client.close()
                 with pytest.raises(Misused, match="closed"):
                     await call
-            finally:
-                writer.close()
 
     asyncio.run(main())

@@ -178,17 +178,20 @@ async def test_a_cancel_is_retried_if_the_reply_store_is_full(monkeypatch) -> No
 
 @in_loop
 async def test_cancels_are_not_sent_for_ever(monkeypatch) -> None:
-    monkeypatch.setattr("raftcoord.server.gateway.waiters.CANCEL_PAUSE", 0.001)
-    monkeypatch.setattr("raftcoord.server.gateway.waiters.CANCEL_TIMEOUT", 0.05)
+    monkeypatch.setattr("raftcoord.server.gateway.waiters.CANCEL_PAUSE", 200)
+    monkeypatch.setattr("raftcoord.server.gateway.waiters.CANCEL_TIMEOUT", 300)
+    loop = asyncio.get_running_loop()
     async with served() as server:
         server.node.faults.extend(["storage-full"] * 1_000)
         ended: list[object] = []
         command = AcquireLock("a", "w", ttl=30_000)
         wait: Any = SimpleNamespace(command=command, seq=1, caller=NOBODY)
         server.gateway.acquires.cancel(wait, ended.append)
+        await until(lambda: server.gateway.acquires.cancel_retries == 1)
+        monkeypatch.setattr(loop, "time", lambda now=loop.time: now() + 200)
         await until(lambda: len(ended) == 1)
         assert isinstance(ended[0], StorageFull)
-        assert server.node.proposed > 1
+        assert server.node.proposed == 2
         assert server.gateway.acquires.cancel_retries == 0
 
 
