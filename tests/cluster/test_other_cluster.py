@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from raftcoord.commands import LEVELS
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, OwnNodes
 from tests.released import FIRST, ROOT, V0_4_0, V0_5_0, released_build
@@ -112,7 +113,7 @@ def test_upgraded_clusters_with_one_name_and_secret_refuse_each_other(nodes, rel
                 shutil.copytree(nodes.folder / "data-n3", nodes.folder / f"{folder}-lagging")
             nodes.start(name)
             nodes.ready(*NAMES)
-        wait_for_level(nodes, 6)
+        wait_for_level(nodes, LEVELS.highest)
         for number in range(3):  # the origin precedes these, and each node knows of its commit
             assert acquire(nodes, NAMES[number], folder, f"lock-{number}") == 200
         nodes.stop(*NAMES)
