@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser
 
-from raftcoord.testing.plugin import raftcoord_cluster
+from raftcoord.testing.plugin import raftcoord_client, raftcoord_cluster
 from tests.console.browser import Window, browser
 
-__all__ = ["raftcoord_cluster"]
+__all__ = ["raftcoord_client", "raftcoord_cluster"]
 from tests.host_network import host_network
 
 
