@@ -25,7 +25,7 @@ from tests.project.constraints import write_constraints
 TOOL_EXTRAS = ("bench", "chaos", "docs")
 """Extras that the product does not import."""
 TEST_TOOLS = ("pytest", "pytest-timeout", "pytest-xdist", "hypothesis", "greenlet", "uv")
-DATABASE_LIBRARIES = ("psycopg-binary", "psycopg2-binary", "asyncpg", "sqlalchemy")
+DATABASE_LIBRARIES = ("psycopg-binary", "psycopg2-binary", "asyncpg", "aiosqlite", "sqlalchemy")
 COMPANIONS = {
     "click": "8.1.3",
     "kombu": "5.3.0",
@@ -101,6 +101,8 @@ RUNS = (
 def lowest_versions(extra: str | None = None) -> dict[str, str]:
     """Return the lowest declared version of each dependency. Raises ValueError if one has none.
 
+    The names are in lower case, like those of `stated_versions`.
+
     Args:
         extra: return only what this extra declares.
     """
@@ -112,7 +114,7 @@ def lowest_versions(extra: str | None = None) -> dict[str, str]:
         found = re.match(r"([\w-]+)[>=]=([\d.]+)", text)
         if found is None:
             raise ValueError(f"pyproject.toml: {text} has no lowest version; add one with >=")
-        versions[found[1]] = found[2]
+        versions[found[1].lower()] = found[2]
     return versions
 
 

@@ -38,10 +38,12 @@ UNUSED_BY_TABLES = {"markdown_it_py", "mdurl", "pygments"}
 BROWSER = {"playwright"}
 BENCH_CLIENTS = {"kazoo", "redis"}
 INTEGRATIONS = {
+    "aiosqlite",
     "asyncpg",
     "psycopg",
     "psycopg-binary",
     "psycopg2-binary",
+    "PyMySQL",
     "SQLAlchemy",
     "opentelemetry-sdk",
     "opentelemetry-exporter-otlp-proto-http",
@@ -106,7 +108,7 @@ def test_only_the_extra_server_limits_aiohttp_to_the_tested_minor_version() -> N
 def test_every_dependency_has_a_lowest_version_to_test() -> None:
     declared = {each.name for section in project().values() for each in section}
     declared -= {each.name for each in project()["report"]}  # the product does not import it
-    assert set(lowest_versions()) >= declared | {"psycopg", "tooz", "opentelemetry-sdk"}
+    assert set(lowest_versions()) >= declared | {"psycopg", "pymysql", "tooz", "opentelemetry-sdk"}
 
 
 def test_the_tests_for_the_lowest_versions_exist() -> None:
@@ -115,7 +117,7 @@ def test_the_tests_for_the_lowest_versions_exist() -> None:
 
 
 def test_manual_states_the_declared_lowest_versions() -> None:
-    for name in "psycopg", "tooz", "opentelemetry-sdk":
+    for name in "psycopg", "pymysql", "tooz", "opentelemetry-sdk":
         assert stated_versions()[name] == lowest_versions()[name]
 
 
