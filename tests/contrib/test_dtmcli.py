@@ -16,24 +16,27 @@ from yarl import URL
 
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, OwnNodes
-from tests.contrib.mysql_server import running_mysql
+from tests.contrib import packages
+from tests.contrib.mysql_server import Server
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
-SCHEMA = """\
+SCHEMA = """
 create database dtm_barrier;
-use dtm_barrier;
-create table barrier (trans_type text, gid char(64), branch_id char(20), op char(20), \
-barrier_id char(2), reason text, primary key (gid, branch_id, op, barrier_id));
-create table effects (id serial, gid text, what text);
+create table dtm_barrier.barrier (trans_type text, gid char(64), branch_id char(20), op char(20),
+    barrier_id char(2), reason text, primary key (gid, branch_id, op, barrier_id));
+create table dtm_barrier.effects (id serial, gid text, what text)
 """
 CALLBACKS = '[callbacks]\nallow = ["{}"]\nprivate = ["127.0.0.1/32"]\nsecret_file = "secret"\n'
 
 
 @pytest.fixture(scope="module")
-def mysql() -> Iterator[str]:
-    """Install dtmcli, run MySQL, and yield the path of its socket."""
-    with running_mysql(SCHEMA, "dtmcli") as socket:
-        yield socket
+def mysql() -> Iterator[Server]:
+    """Install dtmcli, and run MySQL with its barrier."""
+    packages.load("dtmcli")
+    with closing(Server("mysql")) as server:
+        for statement in SCHEMA.split(";"):
+            server.do(statement)
+        yield server
 
 
 class Branch(BaseHTTPRequestHandler):
@@ -73,13 +76,9 @@ class Branch(BaseHTTPRequestHandler):
 class Shop(ThreadingHTTPServer):
     """The branches' server. dtmcli takes a single URL, so its node, n1, is never killed."""
 
-    def __init__(self, nodes: OwnNodes, mysql: str) -> None:
-        import pymysql
-
+    def __init__(self, nodes: OwnNodes, mysql: Server) -> None:
         super().__init__(("127.0.0.1", 0), Branch)
-        self.connect = partial(
-            pymysql.connect, unix_socket=mysql, user="root", database="dtm_barrier"
-        )
+        self.connect = partial(mysql.connect, "dtm_barrier")
         self.nodes, self.lock, self.kills = nodes, threading.RLock(), 0
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.dtm = f"http://127.0.0.1:{nodes.ports['n1'][1]}/api/dtmsvr"
@@ -112,7 +111,7 @@ class Shop(ThreadingHTTPServer):
 
 
 @pytest.fixture(scope="module")
-def shop(tmp_path_factory: pytest.TempPathFactory, mysql: str) -> Iterator[Shop]:
+def shop(tmp_path_factory: pytest.TempPathFactory, mysql: Server) -> Iterator[Shop]:
     folder = tmp_path_factory.mktemp("dtm")
     with closing(OwnNodes(folder)) as nodes, Shop(nodes, mysql) as shop:
         nodes.more = CALLBACKS.format(shop.url)

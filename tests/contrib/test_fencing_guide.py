@@ -18,7 +18,7 @@ from raftcoord.contrib import postgres
 from raftcoord.testing import MemoryCluster
 from tests import debian
 from tests.cluster.harness import wait_for
-from tests.contrib.mysql_server import running_mysql
+from tests.contrib import mysql_server
 from tests.contrib.servers import Server
 from tests.project.reader import examples
 
@@ -106,11 +106,8 @@ def test_sqlite(raftcoord_cluster: MemoryCluster) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_mysql(raftcoord_cluster: MemoryCluster) -> None:
-    with running_mysql("create database shop;\n") as socket:
-        import pymysql
-
-        with pymysql.connect(unix_socket=socket, user="root", database="shop") as db:
-            overtake_with_recipe(raftcoord_cluster, db, MYSQL)
+    with closing(mysql_server.Server("mysql")) as server, server.connect() as db:
+        overtake_with_recipe(raftcoord_cluster, db, MYSQL)
 
 
 def responds(client: redis.Redis) -> bool:
