@@ -16,48 +16,51 @@ Two cases cannot be decided from within one database:
   arrives when this library first uses it; a plain base backup at its last start before that.
 - A physical backup from before the source's last restart does not count the parts since that
   restart. Their transactions stay unfinished in the cluster, but are not reported as damaged.
+
+Every transaction runs this code, so its SQL uses neither md5(), which fails in FIPS mode, nor
+PL/pgSQL, which a role may lack. The digests are computed here, and must remain MD5: version 0.5
+stores and compares them too.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, LiteralString, NamedTuple
 
 import msgspec
+from psycopg import errors
 
-from raftcoord.contrib.postgres.databases import read_alone, run_alone
-from raftcoord.contrib.postgres.drivers.psycopg3 import Connection
-from raftcoord.contrib.postgres.schema import DEFAULT_ID, RESTORE_ID
+from raftcoord.contrib.postgres.databases import alone, read_alone, run_alone
+from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, run
+from raftcoord.contrib.postgres.schema import ID_SEED
 
 _MICROSECONDS: Final = "(date_part('epoch', {}) * 1e6)::bigint"
 _STARTED: Final = _MICROSECONDS.format("pg_postmaster_start_time()")
-_STORAGE: Final = """left(md5(concat_ws(' ',
+_STORAGE_SEED: Final = """concat_ws(' ',
     (select oid from pg_database where datname = current_database()),
-    'raftcoord.database'::regclass::oid, (select xmin from raftcoord.database limit 1))), 8)"""
-_ROW: Final = f"concat_ws(':', 'server', {_STORAGE}, {_STARTED})"
+    'raftcoord.database'::regclass::oid, (select xmin from raftcoord.database limit 1))"""
 _IS_SERVER: Final = "gid > 'server' and gid < 'serves'"  # uses the index, with any collation
 
 _LOCATE: Final = f"""
-select current_database()::text,
-    coalesce((select id from raftcoord.database limit 1), {DEFAULT_ID}),
-    {_STORAGE}, {_STARTED}, {_MICROSECONDS.format("now()")},
-    exists (select from raftcoord.branches where gid = {_ROW})
+select current_database()::text, (select id from raftcoord.database limit 1),
+    encode({ID_SEED}, 'hex'), {_STORAGE_SEED}, {_STARTED}, {_MICROSECONDS.format("now()")},
+    (select coalesce(string_agg(gid, ' '), '') from raftcoord.branches
+        where {_IS_SERVER} and split_part(gid, ':', 3) = (select {_STARTED}::text))
 """
-# A standby starts long before it replaces its primary, and a dump is loaded into a running server.
-_ARRIVE: Final = f"""{RESTORE_ID}
-do $$ declare arrived timestamptz := now(); begin
-    if current_setting('transaction_read_only') = 'on'
-        or not has_table_privilege('raftcoord.branches', 'insert')
-    then return; end if;
-    begin
-        if current_setting('restore_command') = '' and pg_last_wal_receive_lsn() is null
-            and {_STORAGE} in (
-                select split_part(gid, ':', 2) from raftcoord.branches where {_IS_SERVER})
-        then arrived := pg_postmaster_start_time(); end if;
-    exception when others then null;  -- a hosted service may withhold the function
-    end;
-    insert into raftcoord.branches (gid, at) values ({_ROW}, arrived) on conflict do nothing;
-end $$
+_MAY_INSERT: Final = """
+select current_setting('transaction_read_only') = 'off' and has_table_privilege(%s, 'insert')
+"""
+_STORE_ID: Final = """
+insert into raftcoord.database select %s where not exists (select from raftcoord.database)
+"""
+_HAS_ONLY_RESTARTED: Final = f"""
+select current_setting('restore_command') = '' and pg_last_wal_receive_lsn() is null
+    and %s in (select split_part(gid, ':', 2) from raftcoord.branches where {_IS_SERVER})
+"""
+_ARRIVE: Final = """
+insert into raftcoord.branches (gid, at)
+values (%s, case when %s then pg_postmaster_start_time() else now() end) on conflict do nothing
 """
 _ARRIVALS: Final = f"""
 select split_part(gid, ':', 2), split_part(gid, ':', 3)::bigint, {_MICROSECONDS.format("at")}
@@ -101,16 +104,89 @@ class _Meta(msgspec.Struct):
     servers: list[Server | None] = []
 
 
+class _Reading(NamedTuple):
+    """The row of `_LOCATE`.
+
+    Attributes:
+        stored_id: None after a schema-only dump or a TRUNCATE.
+        id_seed: `schema.ID_SEED` in hexadecimal.
+        arrivals: names of the rows of servers with this start time, separated by spaces.
+    """
+
+    name: str
+    stored_id: str | None
+    id_seed: str
+    storage_seed: str
+    started: int
+    time: int
+    arrivals: str
+
+    @property
+    def id(self) -> str:
+        """Id of the database."""
+        return _md5(bytes.fromhex(self.id_seed)) if self.stored_id is None else self.stored_id
+
+    @property
+    def storage(self) -> str:
+        """See `Server`."""
+        return _md5(self.storage_seed.encode())[:8]
+
+    @property
+    def arrival(self) -> str:
+        """Name of this server's row in `raftcoord.branches`."""
+        return f"server:{self.storage}:{self.started}"
+
+
+def _md5(data: bytes) -> str:
+    return hashlib.md5(data, usedforsecurity=False).hexdigest()  # else FIPS mode rejects it
+
+
 def locate(connection: Connection) -> Location:
     """Return where a database is now, and record its arrival if the server is new.
 
     It is not cached: a connection outlives a TRUNCATE and, through a pool, a failover.
     """
-    name, identity, *server, has_arrived = read_alone(connection, _LOCATE)
-    if not has_arrived:
-        run_alone(connection, _ARRIVE)
-        name, identity, *server, _ = read_alone(connection, _LOCATE)
-    return Location(f"{name[:20]}/{identity[:8]}", Server(*server))
+    here = _Reading(*read_alone(connection, _LOCATE))
+    if here.arrival not in here.arrivals.split():
+        _arrive(connection)
+        here = _Reading(*read_alone(connection, _LOCATE))
+    server = Server(storage=here.storage, started=here.started, time=here.time)
+    return Location(f"{here.name[:20]}/{here.id[:8]}", server)
+
+
+def _arrive(connection: Connection) -> None:
+    """Store a missing id and this server's row, each if the session may."""
+    with alone(connection):
+        here = _read(connection)  # again: a pool may have given this transaction another server
+        if here.stored_id is None and _is_true(connection, _MAY_INSERT, "raftcoord.database"):
+            run(connection, _STORE_ID, here.id)
+            here = _read(connection)  # the new row changes `storage`
+        if _is_true(connection, _MAY_INSERT, "raftcoord.branches"):
+            run(connection, _ARRIVE, here.arrival, _has_only_restarted(connection, here.storage))
+
+
+def _has_only_restarted(connection: Connection, storage: str) -> bool:
+    """Return whether the database is known to have been on this server since its start.
+
+    A standby starts long before it replaces its primary, and a dump is loaded into a running
+    server.
+    """
+    try:
+        with connection.transaction():
+            return _is_true(connection, _HAS_ONLY_RESTARTED, storage)
+    except errors.DatabaseError as error:
+        if connection.closed or isinstance(error, errors.QueryCanceled):
+            raise
+        return False  # a hosted service may withhold pg_last_wal_receive_lsn()
+
+
+def _read(connection: Connection) -> _Reading:
+    (row,) = run(connection, _LOCATE).fetchall()
+    return _Reading(*row)
+
+
+def _is_true(connection: Connection, query: LiteralString, value: str) -> bool:
+    return run(connection, query, value).fetchall() == [(True,)]
 
 
 def meta_of(locations: Sequence[Location]) -> dict[str, Any]:

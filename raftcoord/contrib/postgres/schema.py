@@ -111,18 +111,61 @@ BRANCHES: Final = _if_missing(
 
 # Not random: sessions that insert it at the same time agree without a lock, which a prepared part
 # might hold, and a role that may not insert it can still use it.
-DEFAULT_ID: Final = """md5(concat_ws(' ', current_database(),
-    date_part('epoch', pg_postmaster_start_time()), pg_relation_filenode('raftcoord.database')))"""
-"""SQL expression for the id of a database whose table `raftcoord.database` is empty."""
+ID_SEED: Final = """convert_to(concat_ws(' ', current_database(),
+    date_part('epoch', pg_postmaster_start_time()), pg_relation_filenode('raftcoord.database')),
+    getdatabaseencoding())"""
+"""SQL expression for the bytes whose MD5 is a database's id while `raftcoord.database` is empty."""
 
-RESTORE_ID: Final = f"""
-do $$ begin
-    if current_setting('transaction_read_only') = 'off'
-        and has_table_privilege('raftcoord.database', 'insert')
-    then
-        insert into raftcoord.database
-        select {DEFAULT_ID} where not exists (select from raftcoord.database);
-    end if;
+# md5() fails in FIPS mode. Another digest would not do: transactions may have the id in their
+# `meta` before it is stored, and recovery reports a lost part only under that id.
+_MD5_OF_SEED: Final = """
+    declare  -- MD5 as in RFC 1321, sections 3.1 to 3.5
+        size int := length(seed);
+        padded bytea := seed || decode('80' || repeat('00', ((55 - size) & 63) + 8), 'hex');
+        shifts int[] := array[[7, 12, 17, 22], [5, 9, 14, 20], [4, 11, 16, 23], [6, 10, 15, 21]];
+        state bigint[] := array[1732584193, 4023233417, 2562383102, 271733878];
+        mask bigint := 4294967295;
+        a bigint; b bigint; c bigint; d bigint; mixed bigint; word int; shift int;
+    begin
+        for byte in 0..7 loop
+            padded := set_byte(
+                padded, length(padded) - 8 + byte, (((8::bigint * size) >> (8 * byte)) & 255)::int);
+        end loop;
+        for block in 0..length(padded) - 1 by 64 loop
+            a := state[1]; b := state[2]; c := state[3]; d := state[4];
+            for step in 0..63 loop
+                case step / 16
+                    when 0 then mixed := (b & c) | ((~b) & d); word := step;
+                    when 1 then mixed := (b & d) | (c & (~d)); word := 5 * step + 1;
+                    when 2 then mixed := b # c # d; word := 3 * step + 5;
+                    when 3 then mixed := c # (b | (~d)); word := 7 * step;
+                end case;
+                for byte in 0..3 loop
+                    mixed := mixed
+                        + (get_byte(padded, block + 4 * (word & 15) + byte)::bigint << (8 * byte));
+                end loop;
+                mixed := (mixed + a + floor(abs(sin(step + 1)) * (mask + 1))::bigint) & mask;
+                shift := shifts[step / 16 + 1][(step & 3) + 1];
+                a := d; d := c; c := b;
+                b := (b + ((mixed << shift) | (mixed >> (32 - shift)))) & mask;
+            end loop;
+            state := array[(state[1] + a) & mask, (state[2] + b) & mask,
+                (state[3] + c) & mask, (state[4] + d) & mask];
+        end loop;
+        for byte in 0..15 loop
+            digest := concat(
+                digest, lpad(to_hex((state[byte / 4 + 1] >> (8 * (byte & 3))) & 255), 2, '0'));
+        end loop;
+    end;"""
+"""PL/pgSQL block that sets the variable `digest` to `md5(seed)`."""
+
+_RESTORE_ID: Final = f"""
+do $$ declare seed bytea; digest text; begin
+    if current_setting('transaction_read_only') = 'on'
+        or not has_table_privilege('raftcoord.database', 'insert')
+    then return; end if;
+    seed := {ID_SEED};{_MD5_OF_SEED}
+    insert into raftcoord.database select digest where not exists (select from raftcoord.database);
 end $$;
 """
 """SQL that stores an id after a schema-only dump or a TRUNCATE, if the session may."""
@@ -180,7 +223,7 @@ def _if_grantable(table: LiteralString) -> LiteralString:
     return f"if {condition} then{_share_table(table)}\n    end if;"
 
 
-SETUP: Final = f"""{BRANCHES}{RESTORE_ID}{STEPS}{OUTBOX}{QUEUE}{_FENCES_IF_ALLOWED}
+SETUP: Final = f"""{BRANCHES}{_RESTORE_ID}{STEPS}{OUTBOX}{QUEUE}{_FENCES_IF_ALLOWED}
 do $$ declare creator text; begin{_LOCK}
     if has_schema_privilege('raftcoord', 'create with grant option') then{_SHARE_SCHEMA}
     end if;
