@@ -84,7 +84,7 @@ def _runs(
     import psycopg
 
     from raftcoord.contrib import postgres
-    from raftcoord.contrib.postgres import recovery, relay
+    from raftcoord.contrib.sql import recovery
 
     if follow_every is not None:
         dsn = psycopg.conninfo.make_conninfo(
@@ -96,7 +96,7 @@ def _runs(
         while True:
             found = postgres.recover(client, connection, prefix=prefix, **options)
             news = [part for part in found if part not in reported]
-            reported, reasons = set(found), relay.rejections(connection)
+            reported, reasons = set(found), recovery.rejections(connection)
             for part in news:
                 if part.gid in reasons:
                     warn(f"{part.gid} is rejected: {reasons[part.gid]}")

@@ -15,7 +15,8 @@ import pytest
 
 from raftcoord.client import Client
 from raftcoord.contrib import postgres
-from raftcoord.contrib.postgres import copies, transactions
+from raftcoord.contrib.postgres import copies
+from raftcoord.contrib.sql import transactions
 from raftcoord.testing import MemoryCluster
 from tests.contrib.helpers import run_released
 from tests.contrib.servers import Server

@@ -14,8 +14,8 @@ import pytest
 
 from raftcoord.client import Client, Message
 from raftcoord.contrib import postgres, stalls
-from raftcoord.contrib.postgres import transactions
 from raftcoord.contrib.postgres.branches import Branch
+from raftcoord.contrib.sql import transactions
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.servers import TIMEOUT, USER, Bouncer, Server

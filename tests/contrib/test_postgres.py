@@ -17,9 +17,10 @@ from psycopg.rows import dict_row
 from raftcoord.cli import main as cli
 from raftcoord.client import Client, Misused
 from raftcoord.contrib.postgres import Damaged, branch, branches, copies, recover, transaction
-from raftcoord.contrib.postgres.branches import Branch, gid_of
+from raftcoord.contrib.postgres.branches import Branch
 from raftcoord.contrib.postgres.databases import make_ready
-from raftcoord.contrib.postgres.identity import prefix_of
+from raftcoord.contrib.sql.identity import gid_of, prefix_of
+from raftcoord.contrib.sql.operations.parts import meta_of
 from raftcoord.errors import (
     GuardFailed,
     Malformed,
@@ -416,7 +417,7 @@ def test_branch_rejects_repeats_and_unknown_participants(bank: Bank) -> None:
 
 def test_recovery_detects_a_manual_rollback(bank: Bank) -> None:
     make_ready(bank.east)
-    meta = copies.meta_of([copies.locate(bank.east)])
+    meta = meta_of([copies.locate(bank.east)])
     with bank.client.transaction(["east"], decide="auto", meta=meta) as begun:
         part = Branch(bank.east, bank.gid(begun.id, "east"))
         part.begin()

@@ -12,9 +12,9 @@ from sqlalchemy.orm import Session
 
 from raftcoord.client import Client, Misused
 from raftcoord.contrib.postgres import branch, recover, transaction
-from raftcoord.contrib.postgres.branches import Branch, gid_of
+from raftcoord.contrib.postgres.branches import Branch
 from raftcoord.contrib.postgres.databases import NotReplicated, make_ready
-from raftcoord.contrib.postgres.identity import prefix_of
+from raftcoord.contrib.sql.identity import gid_of, prefix_of
 from raftcoord.errors import Malformed
 from tests.contrib.helpers import absent_standby
 from tests.contrib.servers import Bouncer, Server

@@ -18,13 +18,12 @@ never contacts the cluster, which may be down, so it cannot tell a dead client f
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
-from typing import Final, NamedTuple
+from contextlib import suppress
+from typing import Final, LiteralString, NamedTuple, Protocol
 
 from raftcoord.contrib.postgres import timeouts
-from raftcoord.contrib.postgres.drivers.base import AsyncDriver, Driver, Rows
-from raftcoord.contrib.postgres.identity import PREFIX
+from raftcoord.contrib.sql.identity import PREFIX
+from raftcoord.contrib.sql.operations.driver import Rows
 
 MIN_AGE: Final = 1.0
 """Seconds after which a prepared part may be abandoned. A live one lasts for milliseconds."""
@@ -60,6 +59,12 @@ order by prepared
 
 _ROW_WAIT: Final = re.compile(r"\(\d+,\d+\)")
 """The row's address in `while updating tuple (0,1) in relation "accounts"`, in any language."""
+
+
+class Session(Protocol):
+    """The connection on which a statement has timed out."""
+
+    async def run(self, query: LiteralString, *values: object) -> Rows: ...
 
 
 class _Lock(NamedTuple):
@@ -99,42 +104,12 @@ def _explain(error: BaseException, locks: Rows) -> str | None:
     return None
 
 
-def search(db: Driver, error: BaseException) -> str | None:
+async def search(db: Session, error: BaseException) -> str | None:
     """Read the locks, and explain a timeout. A failure gives None, and aborts the transaction."""
     with suppress(Exception):
-        db.run(_LIMIT_SEARCH)
-        return _explain(error, db.run(_LOCKS, MIN_AGE))
+        await db.run(_LIMIT_SEARCH)
+        return _explain(error, await db.run(_LOCKS, MIN_AGE))
     return None
-
-
-@contextmanager
-def explaining(db: Driver) -> Iterator[None]:
-    """Enclose a savepoint, and note the cause of a timeout in it. The caller then rolls back."""
-    try:
-        yield
-    except Exception as error:
-        if timeouts.is_timeout(error):
-            add_note(error, search(db, error))
-        raise
-
-
-@asynccontextmanager
-async def async_explaining(db: AsyncDriver) -> AsyncIterator[None]:
-    """Do the same as `explaining` on an asynchronous connection."""
-    try:
-        yield
-    except Exception as error:
-        if timeouts.is_timeout(error):
-            with suppress(Exception):
-                await db.run(_LIMIT_SEARCH)
-                add_note(error, _explain(error, await db.run(_LOCKS, MIN_AGE)))
-        raise
-
-
-def add_note(error: BaseException, cause: str | None) -> None:
-    """Show a cause, if there is one, in the traceback of a driver's error."""
-    if cause:
-        error.add_note(cause)
 
 
 def _context_of(error: BaseException) -> str:

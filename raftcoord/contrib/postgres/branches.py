@@ -9,43 +9,39 @@ import math
 import time
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
+from datetime import timedelta
 
 import psycopg
 from psycopg import errors, sql
 from psycopg.pq import TransactionStatus
 
 from raftcoord.client import Misused
-from raftcoord.contrib.postgres import blockers
-from raftcoord.contrib.postgres.databases import explain_stall, read_alone, read_only, run_alone
+from raftcoord.contrib.postgres import blockers, timeouts
+from raftcoord.contrib.postgres.databases import (
+    explain_stall,
+    log,
+    read_alone,
+    read_only,
+    run_alone,
+)
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, Psycopg, replicated, run
 from raftcoord.contrib.postgres.schema import SHOW_WARNINGS
-from raftcoord.contrib.postgres.timeouts import limit_waits
-from raftcoord.errors import Malformed, TransactionDecided
-
-MAX_GID_BYTES: Final = 199
-"""Longest name of a prepared transaction that PostgreSQL accepts, in bytes."""
-
-
-def gid_of(prefix: str, number: int, participant: str) -> str:
-    """Return the name of a part in `pg_prepared_xacts`. `prefix` comes from `prefix_of`.
-
-    Raises Malformed if the name is longer than PostgreSQL accepts.
-    """
-    gid = f"{prefix}{number}:{participant}"
-    if len(gid.encode()) > MAX_GID_BYTES:
-        text = f"participant name {participant} is too long: {gid} exceeds PostgreSQL's limit"
-        raise Malformed(text, field="participant", allowed=f"{MAX_GID_BYTES} bytes in all")
-    return gid
+from raftcoord.contrib.sql.blocking import complete
+from raftcoord.contrib.sql.operations import parts
+from raftcoord.contrib.sql.operations.parts import Damaged
+from raftcoord.errors import TransactionDecided
 
 
-class Branch:
+class Branch(parts.Branch):
     """One part, from its first statement to its commit or rollback.
 
     Args:
         connection: checked by `make_ready`. Its user must not end the transaction.
         expires_in: seconds for which the decision may be pending. The marker ages from then on.
     """
+
+    errors = (psycopg.Error,)
+    log = log
 
     def __init__(self, connection: Connection, gid: str, expires_in: float = 0.0) -> None:
         self._expires_in = expires_in
@@ -70,7 +66,7 @@ class Branch:
             self.connection,
             "select set_config('raftcoord.gid', %s, true), session_user::text, current_user::text,"
             " current_setting('transaction_read_only') = 'on', current_database()::text,"
-            f" {limit_waits(deadline - time.monotonic())}",
+            f" {timeouts.limit_waits(deadline - time.monotonic())}",
             self.gid,
         )
         ((_, *users, is_read_only, name, _),) = cursor.fetchall()
@@ -130,6 +126,9 @@ class Branch:
             *(session_user, "none" if current_user == session_user else current_user),
         )
 
+    def is_timeout(self, error: BaseException) -> bool:
+        return timeouts.is_timeout(error)
+
     @property
     def has_failed(self) -> bool:
         """Whether a statement has failed, and no savepoint has been rolled back since."""
@@ -140,7 +139,7 @@ class Branch:
         if self.has_failed:
             with suppress(psycopg.Error):
                 run(self.connection, "rollback and chain")  # keeps PgBouncer's server connection
-        return blockers.search(Psycopg(self.connection), timeout)
+        return complete(blockers.search(Psycopg(self.connection), timeout))
 
     def leave(self) -> None:
         """Make the connection usable for other work; roll back unless it is prepared."""
@@ -160,14 +159,6 @@ class Branch:
         self.leave()
         if self._may_be_prepared:
             roll_back(self.connection, self.gid)
-
-
-class Damaged(Exception):
-    """Raised when a part of a committed transaction is neither prepared nor committed.
-
-    The databases are inconsistent. An operator rolled the part back manually, or its database
-    failed over to a standby that had not received it, which synchronous replication prevents.
-    """
 
 
 def commit(connection: Connection, gid: str) -> None:
@@ -219,12 +210,8 @@ def marked(connection: Connection, gids: Iterable[str]) -> set[str]:
     return {gid for (gid,) in run_alone(connection, query, list(gids))}
 
 
-def prepared(connection: Connection, prefix: str, older_than: str | None = None) -> list[str]:
-    """Return the prepared parts in this database with this prefix, oldest first.
-
-    Args:
-        older_than: minimum age, as a PostgreSQL interval.
-    """
+def prepared(connection: Connection, prefix: str, older_than: timedelta | None = None) -> list[str]:
+    """Return the prepared parts in this database with this prefix, oldest first."""
     query = (
         "select gid from pg_prepared_xacts where database = current_database()"
         " and starts_with(gid, %s) and (prepared > now() - %s::interval) is not true"

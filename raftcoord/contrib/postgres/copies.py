@@ -25,15 +25,14 @@ stores and compares them too.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
-from typing import Any, Final, LiteralString, NamedTuple
+from typing import Final, LiteralString, NamedTuple
 
-import msgspec
 from psycopg import errors
 
 from raftcoord.contrib.postgres.databases import alone, read_alone, run_alone
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, run
 from raftcoord.contrib.postgres.schema import ID_SEED
+from raftcoord.contrib.sql.operations.parts import Location, Server
 
 _MICROSECONDS: Final = "(date_part('epoch', {}) * 1e6)::bigint"
 _STARTED: Final = _MICROSECONDS.format("pg_postmaster_start_time()")
@@ -70,38 +69,6 @@ _HAS_ROW_BETWEEN: Final = """
 select 1 from raftcoord.branches where at > to_timestamp(%s / 1e6) and at < to_timestamp(%s / 1e6)
 limit 1
 """
-
-
-class Server(NamedTuple):
-    """One run of a PostgreSQL server with a database on it, at one moment.
-
-    Attributes:
-        storage: changes when the database is loaded from a dump or created from a template.
-        started: microseconds since 1970 at which the server started.
-        time: the moment, in the same unit.
-    """
-
-    storage: str
-    started: int
-    time: int
-
-    def is_same_run(self, other: Server) -> bool:
-        """Return whether only the moment differs."""
-        return (self.storage, self.started) == (other.storage, other.started)
-
-
-class Location(NamedTuple):
-    """A database's id, and its server. Versions before 0.5 record no server."""
-
-    database: str
-    server: Server | None
-
-
-class _Meta(msgspec.Struct):
-    """The `meta` of a transaction, with one item per participant in each list."""
-
-    databases: list[str]
-    servers: list[Server | None] = []
 
 
 class _Reading(NamedTuple):
@@ -187,22 +154,6 @@ def _read(connection: Connection) -> _Reading:
 
 def _is_true(connection: Connection, query: LiteralString, value: str) -> bool:
     return run(connection, query, value).fetchall() == [(True,)]
-
-
-def meta_of(locations: Sequence[Location]) -> dict[str, Any]:
-    """Return the `meta` of a transaction whose participants are at these locations."""
-    meta = _Meta([each.database for each in locations], [each.server for each in locations])
-    return msgspec.structs.asdict(meta)
-
-
-def locations_in(record: Mapping[str, Any]) -> dict[str, Location]:
-    """Return the location of each participant; none if another program began the transaction."""
-    try:
-        meta = msgspec.convert(record.get("meta"), _Meta)
-    except msgspec.ValidationError:
-        return {}
-    locations = map(Location, meta.databases, meta.servers or [None] * len(meta.databases))
-    return dict(zip(record["participants"], locations, strict=False))
 
 
 def is_own(connection: Connection, here: Location, part: Location) -> bool:

@@ -13,7 +13,6 @@ from psycopg import errors
 
 from raftcoord.client import Misused
 from raftcoord.contrib.postgres import timeouts
-from raftcoord.contrib.postgres.drivers.base import Rows
 from raftcoord.contrib.postgres.drivers.psycopg3 import (
     Connection,
     NotReplicated,
@@ -22,14 +21,12 @@ from raftcoord.contrib.postgres.drivers.psycopg3 import (
     run,
 )
 from raftcoord.contrib.postgres.schema import BRANCHES
-from raftcoord.contrib.postgres.wrappers import kind_of, unwrap
+from raftcoord.contrib.sql.operations.driver import Rows
 from raftcoord.contrib.stalls import warn_if_blocked
-from raftcoord.errors import Malformed
 
 __all__ = [
     "NotReplicated",
     "alone",
-    "driver_of",
     "explain_stall",
     "has_table",
     "log",
@@ -58,16 +55,6 @@ _POOL_ADVICE: Final = (
 
 log = logging.getLogger("raftcoord.postgres")
 _ready: WeakSet[Connection] = WeakSet()
-
-
-def driver_of(connection: Any) -> Connection:
-    """Return the psycopg connection of a SQLAlchemy or Django connection or a session."""
-    found, _ = unwrap(connection)
-    if not isinstance(found, psycopg.Connection):
-        text = "is not a psycopg 3 connection or a SQLAlchemy or Django wrapper of one"
-        allowed = "psycopg.Connection, sqlalchemy.Connection, sqlalchemy.orm.Session"
-        raise Malformed(f"{kind_of(connection)} {text}", field="databases", allowed=allowed)
-    return found
 
 
 @contextmanager

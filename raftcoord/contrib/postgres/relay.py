@@ -12,28 +12,16 @@ from typing import Final
 
 from raftcoord.client import Client
 from raftcoord.contrib.postgres.databases import has_table, run_alone
-from raftcoord.contrib.postgres.drivers.base import Rows
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, Psycopg, replicated
 from raftcoord.contrib.postgres.schema import DURABLE
-from raftcoord.errors import (
-    BodyTooLarge,
-    Forbidden,
-    Malformed,
-    RaftcoordError,
-    TransactionExists,
-    UpgradeUnfinished,
-)
+from raftcoord.contrib.sql.delivery import REJECTIONS, reason
+from raftcoord.contrib.sql.operations import records
+from raftcoord.contrib.sql.operations.driver import Rows
+from raftcoord.contrib.sql.operations.records import CLAIM, Sent
 
-REJECTIONS: Final = (Malformed, Forbidden, BodyTooLarge, TransactionExists, UpgradeUnfinished)
-"""Errors that concern one row, and so do not end a delivery."""
-BATCH: Final = 100
+BATCH: Final = records.BATCH
 REJECTIONS_READ: Final = 10_000
 """Most rejected messages that `rejections` reads. No index orders them by age."""
-CLAIM: Final = "10 seconds"
-"""Time for which other processes skip a batch. A row lock would outlast a frozen process."""
-
-Sent = tuple[str, int, str]
-"""A message's key, its transaction id, and its receivers."""
 
 # Without the subquery, the planner rewrites `= false` to `error is null`, which misses the index.
 _IS_REJECTED: Final = "(error is not null) = (select %s)"
@@ -62,11 +50,6 @@ def now_if_used(connection: Connection, table: str) -> float | None:
     query = "select date_part('epoch', now()) where pg_relation_size(to_regclass(%s)) > 0"
     rows = run_alone(connection, query, f"raftcoord.{table}")
     return rows[0][0] if rows else None
-
-
-def reason(error: RaftcoordError) -> str:
-    """Return the value of the column `error`, in ASCII, which fits every database."""
-    return error.detail.encode("ascii", "backslashreplace").decode()
 
 
 def deliver(client: Client, connection: Connection, *, rejected: bool = False) -> list[Sent]:

@@ -242,6 +242,9 @@ Every role can use the tables of `transaction`. A grant of CREATE to PUBLIC give
 tables of steps, fences and the outbox.
 """
 
+STATEMENTS: Final = tuple(f"do $${block}".strip() for block in SETUP.split("\ndo $$")[1:])
+"""`SETUP` in single statements, which is all that asyncpg can prepare."""
+
 # The lock is only tried: its holder may be a prepared part that waits for a later recovery.
 REPAIR: Final = f"""
 do $$ declare creator text; begin

@@ -13,8 +13,6 @@ it. Each database must therefore end the wait itself.
 import math
 from typing import Final, LiteralString
 
-from raftcoord.contrib.postgres.drivers.base import sqlstate
-
 MIN_TIMEOUT: Final = 200
 """Milliseconds that each statement gets even at the deadline, because ROLLBACK must succeed."""
 MAX_TIMEOUT: Final = 2**31 - 1
@@ -32,6 +30,11 @@ def lower(setting: LiteralString, seconds: float) -> LiteralString:
 def limit_waits(seconds: float) -> LiteralString:
     """Return a SQL expression that limits each later statement of this transaction."""
     return f"{lower('statement_timeout', seconds)} || {lower('lock_timeout', seconds)}"
+
+
+def sqlstate(error: BaseException) -> str | None:
+    """Return the code of a driver's error, or None for any other exception."""
+    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
 
 
 def is_timeout(error: BaseException) -> bool:

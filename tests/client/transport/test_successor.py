@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftcoord.client import Client, Misused
-from raftcoord.contrib.postgres.identity import prefix_of
+from raftcoord.contrib.sql.identity import prefix_of
 from raftcoord.machine.successor import LEAP
 from raftcoord.testing.server import InMemoryServer
 from tests.client.harness import Driver, InspectedCluster, next_change

@@ -15,7 +15,7 @@ from psycopg import IsolationLevel
 
 from raftcoord.client import Client, Message
 from raftcoord.contrib.postgres import StepResponse
-from raftcoord.contrib.postgres.recovery import _listed
+from raftcoord.contrib.sql.recovery import _listed
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.contrib.sagas.participants import apply, effects, serving
 from tests.contrib.servers import Server

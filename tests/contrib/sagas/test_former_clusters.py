@@ -1,16 +1,17 @@
 """A database outlives its cluster, which is replaced by a new one of the same name."""
 
 from collections.abc import Iterator
+from datetime import timedelta
 
 import pytest
 from psycopg import Connection
 
 from raftcoord.client import Client, Message
 from raftcoord.contrib import postgres
-from raftcoord.contrib.postgres import recovery
-from raftcoord.contrib.postgres.branches import Branch, gid_of
+from raftcoord.contrib.postgres.branches import Branch
 from raftcoord.contrib.postgres.databases import make_ready
-from raftcoord.contrib.postgres.identity import prefix_of
+from raftcoord.contrib.sql import recovery
+from raftcoord.contrib.sql.identity import gid_of, prefix_of
 from raftcoord.testing import MemoryCluster
 from tests.contrib.servers import Server
 
@@ -48,7 +49,7 @@ def test_a_former_clusters_part_is_reported_and_never_decided(
         begun.vote("db")
     other = prepare(db, gid_of(former.replace("-", "-2-"), begun.id, "db"))
     assert postgres.recover(client, db) == [(new, begun.id, "db", "committed")]
-    monkeypatch.setattr(recovery, "ORPHAN_AGE", "0 seconds")
+    monkeypatch.setattr(recovery, "ORPHAN_AGE", timedelta(0))
     assert postgres.recover(client, db) == [(old, begun.id, "db", "unknown")]
     assert set(preparing.prepared()) == {old, other}
 

@@ -11,8 +11,9 @@ from psycopg import Connection
 
 from raftcoord.client import Client, Message
 from raftcoord.contrib import postgres
-from raftcoord.contrib.postgres import recovery, relay
-from raftcoord.contrib.postgres.identity import prefix_of
+from raftcoord.contrib.postgres import relay
+from raftcoord.contrib.sql import recovery
+from raftcoord.contrib.sql.identity import prefix_of
 from raftcoord.testing import MemoryCluster
 from tests.contrib.servers import Server
 from tests.released import RELEASES, released_build

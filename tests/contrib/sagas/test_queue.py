@@ -11,7 +11,8 @@ from psycopg import Connection
 
 from raftcoord.client import Client, Malformed, Message, OutcomeUnknown, Unavailable
 from raftcoord.contrib import postgres
-from raftcoord.contrib.postgres import queue, relay
+from raftcoord.contrib.postgres import relay
+from raftcoord.contrib.postgres.records import PostgresRecords
 from raftcoord.errors import LimitReached, UpgradeUnfinished
 from raftcoord.machine.budget import Budget
 from raftcoord.testing import MemoryCluster
@@ -209,7 +210,7 @@ def test_a_saga_never_runs_twice(
     receiver.add_saga(db, 1)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(client, "saga", fail)
-        patch.setattr(queue, "_settle", lambda *_: None)
+        patch.setattr(PostgresRecords, "settle", lambda *_: None)
         with pytest.raises((SystemExit, OutcomeUnknown, Unavailable)):
             postgres.recover(client, db)
     raftcoord_cluster.advance(pause)

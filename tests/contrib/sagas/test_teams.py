@@ -9,8 +9,8 @@ from psycopg import Connection
 
 from raftcoord.client import Client, Malformed, Message, Saga
 from raftcoord.contrib import postgres
-from raftcoord.contrib.postgres import transactions
-from raftcoord.contrib.postgres.identity import prefix_of
+from raftcoord.contrib.sql import transactions
+from raftcoord.contrib.sql.identity import prefix_of
 from raftcoord.errors import Forbidden
 from raftcoord.testing import MemoryCluster
 from tests.contrib.sagas.helpers import outcomes

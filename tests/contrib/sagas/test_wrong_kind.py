@@ -27,7 +27,7 @@ ARGUMENTS = {
 
 def expect_async_twins(connection: Any) -> None:
     for name, arguments in ARGUMENTS.items():
-        with pytest.raises(Malformed, match=rf"use postgres\.async_{name}$") as caught:
+        with pytest.raises(Malformed, match=rf"use async_{name}$") as caught:
             with getattr(postgres, name)(connection, **arguments):
                 pass
         assert caught.value.fields["field"] == "databases"
@@ -36,7 +36,7 @@ def expect_async_twins(connection: Any) -> None:
 async def expect_blocking_twins(connection: Any) -> None:
     for name, arguments in ARGUMENTS.items():
         call = getattr(postgres, f"async_{name}")(connection, **arguments)
-        with pytest.raises(Malformed, match=rf"use postgres\.{name}$") as caught:
+        with pytest.raises(Malformed, match=rf"use {name}$") as caught:
             await (call.__aenter__() if name == "step" else call)
         assert caught.value.fields["field"] == "connection"
 

@@ -5,13 +5,14 @@ from contextlib import asynccontextmanager, contextmanager
 from importlib import import_module
 from typing import Any, LiteralString
 
-from raftcoord.contrib.postgres.drivers.base import REPLICATION_WAIT, AsyncDriver, Rows
-from raftcoord.contrib.postgres.wrappers import forbid_ending
+from raftcoord.contrib.postgres.drivers.base import REPLICATION_WAIT, AsyncPostgres
+from raftcoord.contrib.sql.operations.driver import Rows
+from raftcoord.contrib.sql.orms.wrappers import forbid_ending
 
 _asyncpg = import_module("asyncpg")
 
 
-class Asyncpg(AsyncDriver):
+class Asyncpg(AsyncPostgres):
     """An asyncpg connection.
 
     SQLAlchemy sends BEGIN only before its own first statement, so ours must make it do that, or
@@ -29,6 +30,10 @@ class Asyncpg(AsyncDriver):
             return bool(self.connection.is_closed())
         except _asyncpg.InterfaceError:  # a pool takes a lost connection back at once
             return True
+
+    async def discard_if_closed(self) -> None:
+        if self.wrapper is not None and self.connection.is_closed():
+            await self.call(self.wrapper.invalidate)
 
     def _is_broken(self, error: BaseException) -> bool:
         return self._is_closed() or not isinstance(error, Exception)
@@ -53,7 +58,7 @@ class Asyncpg(AsyncDriver):
             return False
         # Beneath the wrapper, whose begin hooks must wait for the transaction. Unlike SELECT, SHOW
         # takes no snapshot, so a hook can still set the isolation level.
-        await self._in_greenlet(lambda: self.wrapper.connection.cursor().execute("show timezone"))
+        await self.call(lambda: self.wrapper.connection.cursor().execute("show timezone"))
         return self.in_transaction()
 
     @asynccontextmanager
@@ -85,9 +90,9 @@ class Asyncpg(AsyncDriver):
             yield
         except Exception:
             if not self._is_closed():
-                await self._in_greenlet(self.wrapper.connection.rollback)
+                await self.call(self.wrapper.connection.rollback)
             raise
-        await self._in_greenlet(self.wrapper.connection.commit)
+        await self.call(self.wrapper.connection.commit)
 
     @contextmanager
     def replicated(self) -> Iterator[None]:

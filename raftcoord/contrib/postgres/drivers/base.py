@@ -1,53 +1,86 @@
-"""The interface of a database driver. Steps and the outbox send the same SQL through each."""
+"""The operations of fences, steps and senders in PostgreSQL, for any of its drivers."""
 
-from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
-    asynccontextmanager,
-    contextmanager,
-)
-from importlib import import_module
-from typing import Any, Final, LiteralString
+import json
+from abc import abstractmethod
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
+from typing import Final, LiteralString, NoReturn
 
 from raftcoord.client import Misused
-from raftcoord.contrib.postgres.schema import USE
-
-Rows = list[tuple[Any, ...]]
+from raftcoord.contrib.postgres import blockers, schema, timeouts
+from raftcoord.contrib.postgres.timeouts import sqlstate
+from raftcoord.contrib.sql.operations.driver import (
+    FENCE_ALONE,
+    MESSAGE_ALONE,
+    Barrier,
+    Driver,
+    Fence,
+    Outgoing,
+    Progress,
+    Rows,
+    unusable,
+)
+from raftcoord.contrib.sql.operations.parts import Parts
+from raftcoord.contrib.sql.operations.records import Records
+from raftcoord.contrib.sql.orms.wrappers import kind_of
+from raftcoord.errors import Malformed
 
 SERIALIZATION_FAILURE, INSUFFICIENT_PRIVILEGE = "40001", "42501"
 REPLICATION_WAIT: Final = "SyncRepWaitForLSN"
 """The server function that warns of a cancelled wait for a standby, in any language of messages."""
-PROBLEMS: Final = {
-    "closed": "the connection is closed, or was lost during its last use: open a new one",
-    "read-only": "the connection is read-only: set read_only to False",
-    "pipeline": "the connection is in a pipeline, which delays errors: use it after the pipeline",
-    "in-transaction": (
-        "the connection has a transaction already: commit it, or roll it back. If a SQLAlchemy"
-        " hook begins it, pass the session itself, before its first use"
-    ),
-}
-"""Reasons why a connection cannot begin a transaction that writes, and their messages."""
+
+# An unchanged token is written too. Above read committed, a successor whose snapshot predates this
+# commit then fails to serialize, instead of reading old rows. The commit must be durable: if a
+# crash lost a reader's token, the former holder could write again.
+_STORE_TOKEN: Final = f"""
+insert into raftcoord.fences (kind, name, token) values (%s, %s, %s)
+on conflict (kind, name) do update set token = greatest(fences.token, excluded.token), at = now()
+returning token, {schema.DURABLE}
+"""
+# Frees the rows at once, and prevents a commit if the caller catches GuardFailed too early.
+_ABORT: Final = "do $$ begin raise 'raftcoord: the fencing token is stale'; end $$"
+_FENCE_BLOCKED: Final = (
+    "The fence waited for another holder, or for a prepared part that needs `raftcoord tx recover`."
+    " To end the transactions of frozen holders, set idle_in_transaction_session_timeout"
+)
+
+# Values are passed as text, because a program may have changed how its driver encodes json.
+# Not the default now(): `deliver` could not skip the rows of one large transaction by their `due`.
+_INSERT_MESSAGE: Final = """
+insert into raftcoord.outbox (key, urls, meta, due)
+values (%s, %s::text::json, %s::text::json, clock_timestamp())
+"""
+# The lock lasts until the commit, so the positions of one order rise in the order of the commits.
+_ENQUEUE: Final = """
+insert into raftcoord.queue (key, name, kind, arguments)
+select %s::text, %s::text, %s::text, %s::text::json
+from pg_advisory_xact_lock(hashtextextended(%s::text, hashtext('raftcoord')))
+"""
+
+# A duplicate writes too, so its commit waits until the original's commit is durable. Above read
+# committed, the statement fails if a concurrent request commits first, and is then retried.
+_LOCK_STEP: Final = """
+insert into raftcoord.steps (id, participant, cluster, transaction) values (%s, %s, %s, %s)
+on conflict (id, participant) do update set at = now(), unfinished = steps.unfinished + 1,
+    cluster = excluded.cluster, transaction = excluded.transaction
+returning state, result, unfinished
+"""
+# Not UPDATE: its predicate lock would make unrelated serializable steps fail each other.
+_RECORD_STEP: Final = f"""
+insert into raftcoord.steps (id, participant, cluster, transaction) values (%s, %s, %s, %s)
+on conflict (id, participant) do update set state = %s, result = %s, unfinished = 0
+returning {schema.DURABLE}
+"""
 
 
-def sqlstate(error: BaseException) -> str | None:
-    """Return the code of a driver's error, or None for any other exception."""
-    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+class Postgres(Driver):
+    """A connection to PostgreSQL. Each feature creates its tables in the caller's transaction."""
 
+    steps_table = "raftcoord.steps"
 
-class BaseDriver(ABC):
-    """One connection, blocking or asynchronous.
-
-    Attributes:
-        connection: the driver's own connection object.
-        wrapper: the SQLAlchemy `Connection` that uses it, or None. It is the blocking one even for
-            an asynchronous driver.
-    """
-
-    def __init__(self, connection: Any, wrapper: Any = None) -> None:
-        self.connection = connection
-        self.wrapper = wrapper
+    @abstractmethod
+    async def run(self, query: LiteralString, *values: object) -> Rows:
+        """Execute a statement with `%s` for each value, and return its rows as tuples."""
 
     @abstractmethod
     def in_transaction(self) -> bool:
@@ -55,26 +88,22 @@ class BaseDriver(ABC):
 
     @abstractmethod
     def problem(self) -> str | None:
-        """Return the key in `PROBLEMS` of a problem besides an open transaction, or None."""
+        """Return the reason for `unusable`, other than an open transaction, or None."""
 
     @abstractmethod
     def names(self) -> tuple[str, str]:
         """Return the role and the database, for messages."""
 
-    @abstractmethod
-    def replicated(self) -> AbstractContextManager[None]:
-        """Enclose a transaction, and raise if its commit stopped waiting for a standby."""
-
     def check_writable(self) -> None:
         """Raise Misused, with advice, if the connection has a `problem`."""
         if (reason := self.problem()) is not None:
-            raise Misused(PROBLEMS[reason], reason=reason)
+            raise unusable(reason)
 
     def check_idle(self) -> None:
         """Raise Misused, with advice, unless the connection can begin a transaction that writes."""
         self.check_writable()
         if self.in_transaction():
-            raise Misused(PROBLEMS["in-transaction"], reason="in-transaction")
+            raise unusable("in-transaction")
 
     @contextmanager
     def explain_rights(self, table: str) -> Iterator[None]:
@@ -90,36 +119,115 @@ class BaseDriver(ABC):
             text = (
                 f"{str(error).splitlines()[0]}: let its owner or a superuser execute, in"
                 f" {database}, raftcoord.contrib.postgres.SETUP and `grant usage on"
-                f" schema raftcoord to {role}; grant {USE} on raftcoord.{table} to {role}`."
+                f" schema raftcoord to {role}; grant {schema.USE} on raftcoord.{table} to {role}`."
                 " If the connection sets another role, grant to that role"
             )
             raise Misused(text, reason="setup") from error
 
+    def _require_transaction(self, text: str) -> None:
+        """Raise Misused in autocommit mode. Most drivers show that only after a first statement."""
+        if not self.in_transaction():
+            raise Misused(text, reason="autocommit")
 
-class Driver(BaseDriver):
-    """A blocking connection."""
+    async def create_tables(self) -> None:
+        self.check_writable()
+        if self.in_transaction():
+            await self.run(schema.SETUP)
+            return
+        async with self.transaction():
+            await self.run(schema.SETUP)
 
-    @abstractmethod
-    def run(self, query: LiteralString, *values: object) -> Rows:
-        """Execute a statement with `%s` for each value, and return its rows as tuples."""
+    async def store_tokens(self, fences: Sequence[Fence]) -> None:
+        self.check_writable()
+        await self.begin_wrapper()
+        with self.explain_rights("fences"), _explain_blocked_fence():
+            await self.run(schema.FENCES)
+            self._require_transaction(FENCE_ALONE)
+            for each in fences:
+                name = each.name.encode("unicode_escape").decode()  # ASCII fits every encoding
+                ((highest, _),) = await self.run(_STORE_TOKEN, each.kind, name, each.token)
+                if highest > each.token:
+                    with suppress(Exception):
+                        await self.run(_ABORT)
+                    raise each.stale(highest, "raftcoord.fences")
 
-    @abstractmethod
-    def transaction(self) -> AbstractContextManager[object]:
-        """Return a transaction, or a savepoint if the connection has one."""
+    async def add(self, row: Outgoing) -> None:
+        # `raftcoord.outbox` has no column for a kind, an order or options.
+        is_plain = row.order is None and row.request.keys() == {"urls", "meta"}
+        with self.explain_rights("outbox" if is_plain else "queue"):
+            await self.run(schema.OUTBOX if is_plain else schema.QUEUE)
+            self._require_transaction(MESSAGE_ALONE)
+            await self.begin_wrapper()
+            if is_plain:
+                urls, meta = json.dumps(row.request["urls"]), json.dumps(row.request["meta"])
+                await self.run(_INSERT_MESSAGE, row.key, urls, meta)
+            else:
+                request = json.dumps(row.request)
+                await self.run(_ENQUEUE, row.key, row.order, row.kind, request, row.order)
 
-    def before_commit(self) -> None:
-        """Prepare the check of `replicated`, as the last statement of the transaction."""
+    @asynccontextmanager
+    async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:
+        self.check_idle()
+        yield
+        self.check_idle()  # psycopg skips the commit without an error if the connection was closed
 
-    def after_commit(self) -> None:
-        """End the check of `replicated` early, because Django's hooks use the connection next."""
+    async def lock_step(self, barrier: Barrier, expires_in: float | None) -> Progress | None:
+        set_up = schema.STEPS
+        if expires_in is not None:
+            set_up = f"select {timeouts.limit_waits(expires_in)};{set_up}"
+        try:
+            with self.explain_rights("steps"):
+                await self.run(set_up)
+                (row,) = await self.run(_LOCK_STEP, *barrier)
+        except Exception as error:
+            if sqlstate(error) != SERIALIZATION_FAILURE:
+                raise
+            return None
+        return Progress(*row)
+
+    @asynccontextmanager
+    async def around_block(self) -> AsyncIterator[None]:
+        """Note the cause of a timeout in the block."""
+        try:
+            yield
+        except Exception as error:
+            if timeouts.is_timeout(error) and (cause := await blockers.search(self, error)):
+                error.add_note(cause)
+            raise
+
+    def savepoint(self) -> AbstractAsyncContextManager[object]:
+        return self.transaction()  # each driver nests it
+
+    async def record_step(self, barrier: Barrier, state: str, result: str) -> None:
+        await self.run(_RECORD_STEP, *barrier, state, result)
+
+    def parts(self) -> Parts:
+        self._require_psycopg()
+
+    def records(self) -> Records:
+        self._require_psycopg()
+
+    def _require_psycopg(self) -> NoReturn:
+        text = "is not a psycopg 3 connection or a SQLAlchemy or Django wrapper of one"
+        allowed = "psycopg.Connection, sqlalchemy.Connection, sqlalchemy.orm.Session"
+        raise Malformed(f"{kind_of(self.connection)} {text}", field="databases", allowed=allowed)
 
 
-class AsyncDriver(BaseDriver):
-    """An asynchronous connection. The methods are those of `Driver`."""
+@contextmanager
+def _explain_blocked_fence() -> Iterator[None]:
+    """Note both causes of a timeout. It aborts the caller's transaction, so no query can tell."""
+    try:
+        yield
+    except Exception as error:
+        if timeouts.is_timeout(error):
+            error.add_note(_FENCE_BLOCKED)
+        raise
 
-    async def _in_greenlet(self, function: Callable[[], object]) -> None:
-        """Call a function that uses `wrapper`."""
-        await import_module("sqlalchemy.util").greenlet_spawn(function)
+
+class AsyncPostgres(Postgres):
+    """An asynchronous connection to PostgreSQL."""
+
+    is_async = True
 
     @abstractmethod
     def _is_broken(self, error: BaseException) -> bool:
@@ -136,11 +244,5 @@ class AsyncDriver(BaseDriver):
             yield
         except BaseException as error:
             if self.wrapper is not None and not self.wrapper.closed and self._is_broken(error):
-                await self._in_greenlet(self.wrapper.invalidate)
+                await self.call(self.wrapper.invalidate)
             raise
-
-    @abstractmethod
-    async def run(self, query: LiteralString, *values: object) -> Rows: ...
-
-    @abstractmethod
-    def transaction(self) -> AbstractAsyncContextManager[object]: ...

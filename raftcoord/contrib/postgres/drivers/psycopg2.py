@@ -1,21 +1,23 @@
 """The driver for psycopg2."""
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager
 from importlib import import_module
 from typing import Any, LiteralString
 
-from raftcoord.contrib.postgres.drivers.base import Driver, Rows
-from raftcoord.contrib.postgres.wrappers import forbid_ending
+from raftcoord.contrib.postgres.drivers.base import Postgres
+from raftcoord.contrib.sql.blocking import awaitable
+from raftcoord.contrib.sql.operations.driver import Barrier, Rows
+from raftcoord.contrib.sql.orms.wrappers import forbid_ending
 
 _psycopg2 = import_module("psycopg2")
 
 
-class Psycopg2(Driver):
+class Psycopg2(Postgres):
     """A psycopg2 connection."""
 
-    def __init__(self, connection: Any, wrapper: Any) -> None:
-        super().__init__(connection, wrapper)
+    def __init__(self, connection: Any, wrapper: Any = None, django: Any = None) -> None:
+        super().__init__(connection, wrapper, django)
         self._notices = connection.notices
         self._warnings: list[str] = []
 
@@ -31,14 +33,17 @@ class Psycopg2(Driver):
     def names(self) -> tuple[str, str]:
         return self.connection.info.user, self.connection.info.dbname
 
-    def run(self, query: LiteralString, *values: object) -> Rows:
+    async def run(self, query: LiteralString, *values: object) -> Rows:
+        return self._run(query, *values)
+
+    def _run(self, query: LiteralString, *values: object) -> Rows:
         # Not the connection's `cursor_factory`, which may return dicts.
         with self.connection.cursor(cursor_factory=_psycopg2.extensions.cursor) as cursor:
             cursor.execute(query, values or None)
             return list(cursor) if cursor.description else []
 
-    def transaction(self) -> AbstractContextManager[object]:
-        return self._savepoint() if self.in_transaction() else self._transaction()
+    def transaction(self) -> AbstractAsyncContextManager[object]:
+        return awaitable(self._savepoint() if self.in_transaction() else self._transaction())
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
@@ -55,19 +60,20 @@ class Psycopg2(Driver):
 
     @contextmanager
     def _savepoint(self) -> Iterator[None]:
-        self.run("savepoint raftcoord")
+        self._run("savepoint raftcoord")
         try:
             yield
         except BaseException:
             if not self.connection.closed:
-                self.run("rollback to savepoint raftcoord")
+                self._run("rollback to savepoint raftcoord")
             raise
-        self.run("release savepoint raftcoord")
+        self._run("release savepoint raftcoord")
 
-    def before_commit(self) -> None:
+    async def record_step(self, barrier: Barrier, state: str, result: str) -> None:
+        await super().record_step(barrier, state, result)
         # psycopg2 shows only the text of a notice, which may be in any language. Once the deferred
         # triggers have run, a warning of the commit can only be about the standby.
-        self.run("set constraints all immediate; set local client_min_messages = warning")
+        self._run("set constraints all immediate; set local client_min_messages = warning")
         self.connection.notices = self._warnings
 
     def after_commit(self) -> None:

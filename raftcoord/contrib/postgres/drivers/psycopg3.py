@@ -3,7 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    contextmanager,
+)
 from typing import Any, LiteralString
 
 import psycopg
@@ -12,13 +18,9 @@ from psycopg.pq import PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg.types.string import TextLoader
 
-from raftcoord.contrib.postgres.drivers.base import (
-    REPLICATION_WAIT,
-    AsyncDriver,
-    BaseDriver,
-    Driver,
-    Rows,
-)
+from raftcoord.contrib.postgres.drivers.base import REPLICATION_WAIT, AsyncPostgres, Postgres
+from raftcoord.contrib.sql.blocking import awaitable
+from raftcoord.contrib.sql.operations.driver import Rows
 
 Connection = psycopg.Connection[Any]
 Query = LiteralString | sql.Composed
@@ -73,7 +75,7 @@ def replicated(connection: psycopg.BaseConnection[Any]) -> Iterator[None]:
         raise NotReplicated(f"{connection.info.dbname}: {warnings[0]}")
 
 
-class _Common(BaseDriver):
+class _Common(Postgres):
     connection: psycopg.BaseConnection[Any]
 
     def in_transaction(self) -> bool:
@@ -93,20 +95,20 @@ class _Common(BaseDriver):
         return replicated(self.connection)
 
 
-class Psycopg(_Common, Driver):
+class Psycopg(_Common):
     """A `psycopg.Connection`."""
 
     connection: Connection
 
-    def run(self, query: LiteralString, *values: object) -> Rows:
+    async def run(self, query: LiteralString, *values: object) -> Rows:
         cursor = run(self.connection, query, *values)
         return cursor.fetchall() if cursor.description else []
 
-    def transaction(self) -> AbstractContextManager[object]:
-        return self.connection.transaction()
+    def transaction(self) -> AbstractAsyncContextManager[object]:
+        return awaitable(self.connection.transaction())
 
 
-class AsyncPsycopg(_Common, AsyncDriver):
+class AsyncPsycopg(_Common, AsyncPostgres):
     """A `psycopg.AsyncConnection`."""
 
     connection: psycopg.AsyncConnection[Any]

@@ -10,18 +10,19 @@ import json
 import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
-from typing import Any, Final, LiteralString, NoReturn
+from typing import Any, Final, NoReturn
 
 from raftcoord import arguments
 from raftcoord.client import Message, Misused
 from raftcoord.client.json_values import warn_of_result
 from raftcoord.client.sagas import refusals
-from raftcoord.contrib.postgres import begin_hooks, blockers, drivers, schema, timeouts
-from raftcoord.contrib.postgres.drivers.base import SERIALIZATION_FAILURE, sqlstate
-from raftcoord.contrib.postgres.orms import Sessions, atomic
-from raftcoord.contrib.postgres.outbox import KEY_MARK, as_stored, to_json_value
-from raftcoord.contrib.postgres.responses import StepResponse
-from raftcoord.contrib.postgres.wrappers import is_django
+from raftcoord.contrib.sql import databases
+from raftcoord.contrib.sql.blocking import entered
+from raftcoord.contrib.sql.operations.driver import Barrier, Discard, Driver, Progress
+from raftcoord.contrib.sql.orms import begin_hooks
+from raftcoord.contrib.sql.orms.state import Sessions, savepoint, transaction
+from raftcoord.contrib.sql.outbox import KEY_MARK, as_stored, to_json_value
+from raftcoord.contrib.sql.responses import StepResponse
 
 _TRANSITIONS: Final = {
     ("do", "new"): ("done", True),
@@ -38,25 +39,6 @@ _TRANSITIONS: Final = {
 }
 """(request, state) -> (next state, whether the block has work)."""
 
-# A duplicate writes too, so its commit waits until the original's commit is durable. Above read
-# committed, the statement fails if a concurrent request commits first, and is then retried.
-_LOCK: Final = """
-insert into raftcoord.steps (id, participant, cluster, transaction) values (%s, %s, %s, %s)
-on conflict (id, participant) do update set at = now(), unfinished = steps.unfinished + 1,
-    cluster = excluded.cluster, transaction = excluded.transaction
-returning state, result, unfinished
-"""
-# Not UPDATE: its predicate lock would make unrelated serializable steps fail each other.
-_RECORD: Final = f"""
-insert into raftcoord.steps (id, participant, cluster, transaction) values (%s, %s, %s, %s)
-on conflict (id, participant) do update set state = %s, result = %s, unfinished = 0
-returning {schema.DURABLE}
-"""
-
-
-class _Discard(Exception):
-    """Signal that rolls back the block's work but keeps the barrier row."""
-
 
 class Step:
     """One request to a participant, as yielded by `step`. At most one of the flags is true.
@@ -70,7 +52,8 @@ class Step:
             the 16 KiB that the cluster keeps for the other participants.
     """
 
-    def __init__(self, message: Message, state: str, result: str, unfinished: int) -> None:
+    def __init__(self, message: Message, progress: Progress, table: str) -> None:
+        state, result, unfinished = progress
         self.message = message
         self._request = "undo" if message.decision == "abort" else "do"
         if message.decision == "commit" and message.ask is not None:
@@ -78,10 +61,10 @@ class Step:
         name = f"step {message.participant} of transaction {message.transaction}"
         if unfinished > 1:
             text = f"SQL in an earlier block of {name} committed: check its work, then set"
-            raise Misused(f"{text} state and unfinished = 0 in raftcoord.steps", reason="ended")
+            raise Misused(f"{text} state and unfinished = 0 in {table}", reason="ended")
         if (self._request, state) not in _TRANSITIONS:
             text = f"cannot {self._request} {name}, which is {state} in this database"
-            raise Misused(f"{text}: its work must be done in postgres.step", reason="step")
+            raise Misused(f"{text}: its work must be done in sql.step", reason="step")
         self._state, has_work = _TRANSITIONS[self._request, state]
         self.do = has_work and self._request == "do"
         self.undo = has_work and self._request == "undo"
@@ -117,7 +100,7 @@ class Step:
         if self._keeps_work:
             self._state, self._keeps_work = "refused", False
             self.result = self._refusal = result
-        raise _Discard
+        raise Discard
 
     @property
     def response(self) -> StepResponse:
@@ -138,20 +121,20 @@ class Step:
         finally:
             self._has_ended = True
         if not self._keeps_work:
-            raise _Discard
+            raise Discard
 
-    def _record(self) -> tuple[object, ...]:
-        """Return the values for `_RECORD`. Raises Malformed if the result is invalid."""
+    def _record(self) -> tuple[str, str]:
+        """Return the state and the result to store. Raises Malformed if the result is invalid."""
         if self.do:
             given = self._refusal if self._is_refused else self.result
             result = to_json_value("result", given)
             warn_of_result(self.message.participant, given, as_stored)
             self._stored = json.dumps(result, separators=(",", ":"))  # ASCII fits every encoding
-        return *_identify(self.message), self._state, self._stored
+        return self._state, self._stored
 
 
-def _identify(message: object) -> tuple[object, ...]:
-    """Return the values for `_LOCK`."""
+def _identify(message: object) -> Barrier:
+    """Return the barrier row of a request."""
     if not isinstance(message, Message):
         text = f"message must be the result of receive(), not {type(message).__name__}"
         raise arguments.WrongType(text, field="message", allowed="Message")
@@ -159,23 +142,7 @@ def _identify(message: object) -> tuple[object, ...]:
     # An outbox row can become several transactions. Other keys may be reused for new work.
     if message.ask is None and message.key is not None and KEY_MARK in message.key:
         identity = message.key
-    return identity, message.participant, message.cluster, message.transaction
-
-
-def _set_up(message: Message) -> LiteralString:
-    """Return the statements that apply the transaction's timeout and create a missing table."""
-    if message.expires_in is None:
-        return schema.STEPS
-    return f"select {timeouts.limit_waits(message.expires_in)};{schema.STEPS}"
-
-
-@contextmanager
-def _suppress_serialization_failure() -> Iterator[None]:
-    try:
-        yield
-    except Exception as error:
-        if sqlstate(error) != SERIALIZATION_FAILURE:
-            raise
+    return Barrier(identity, message.participant, message.cluster, message.transaction)
 
 
 @contextmanager
@@ -189,14 +156,15 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
     work, all flags are false, and any changes of the block are rolled back. Every isolation level
     works: a serialization failure is retried like any exception.
 
-    Do not commit or roll back in the block. A bare psycopg2 connection cannot prevent that: after
-    `rollback()` and `commit()`, every retry would repeat the work.
+    Do not commit or roll back in the block, and on MySQL do not change the schema, which commits.
+    Not every driver can prevent that. With a bare psycopg2 or MySQL connection, after `rollback()`
+    and `commit()`, every retry would repeat the work.
 
     Use it in the steps of a `Saga`, and `participant` for a web service. A handler that uses this
     block instead must return `step.response`, or the leader takes a refusal for a success.
 
     Example:
-        with postgres.step(db, message) as step:
+        with sql.step(db, message) as step:
             if step.do:
                 db.execute("update parts set pieces = pieces - 1")
             elif step.undo:
@@ -204,7 +172,7 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
         return step.response
 
     Args:
-        connection: an idle psycopg, psycopg2, SQLAlchemy or Django connection, or a session.
+        connection: as for `fence`, but idle.
         message: the request, from a `Saga` or from `raftcoord.client.receive`.
 
     Raises:
@@ -213,27 +181,12 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
         The driver's error: the database failed. Respond with 500, so that the leader retries.
     """
     begin_hooks.connect(connection)
-    db = drivers.blocking(connection, twin="async_step")
-    if is_django(connection) and not connection.get_autocommit():
+    db = databases.blocking(connection, twin="async_step")
+    if db.django is not None and not db.django.get_autocommit():
         text = "a step commits by itself: call it outside atomic(), and use @non_atomic_requests"
         raise Misused(text, reason="in-transaction")
-    db.check_idle()
-    identity, current = _identify(message), None
-    while current is None:
-        sessions = Sessions((db.connection, db.wrapper))
-        with sessions, db.replicated(), atomic(connection, db):
-            sessions.run_begin_hooks()
-            with _suppress_serialization_failure(), db.explain_rights("steps"):
-                db.run(_set_up(message))
-                current = Step(message, *db.run(_LOCK, *identity)[0])
-            if current is not None:
-                with blockers.explaining(db), suppress(_Discard):
-                    with atomic(connection, db), sessions.block(), current._block():
-                        yield current
-                db.run(_RECORD, *current._record())
-                db.before_commit()
-    db.check_idle()  # psycopg skips the commit without an error if the connection was closed
-    current._is_durable = True
+    with entered(_step(db, message)) as current:
+        yield current
 
 
 @asynccontextmanager
@@ -243,29 +196,31 @@ async def async_step(connection: Any, message: Message) -> AsyncIterator[Step]:
     A cancellation rolls the step back, unless it interrupts the commit, and propagates unchanged.
 
     Args:
-        connection: an idle asynchronous psycopg, asyncpg or SQLAlchemy connection, or a session.
+        connection: as for `async_fence`, but idle.
         message: as for `step`.
     """
     await begin_hooks.async_connect(connection)
-    db = await drivers.asynchronous(connection, twin="step")
-    db.check_idle()
-    identity, current = _identify(message), None
-    while current is None:
-        with Sessions((db.connection, db.wrapper)) as sessions, db.replicated():
-            async with db.transaction():
-                await sessions.async_run_begin_hooks()
-                with _suppress_serialization_failure(), db.explain_rights("steps"):
-                    await db.run(_set_up(message))
-                    current = Step(message, *(await db.run(_LOCK, *identity))[0])
-                if current is not None:
-                    with suppress(_Discard):
-                        async with (
-                            blockers.async_explaining(db),
-                            db.transaction(),
-                            sessions.async_block(),
-                        ):
+    db = await databases.asynchronous(connection, twin="step")
+    async with _step(db, message) as current:
+        yield current
+
+
+@asynccontextmanager
+async def _step(db: Driver, message: Message) -> AsyncIterator[Step]:
+    """Lock the barrier row, run the block, and commit its work together with the row."""
+    barrier, current = _identify(message), None
+    async with db.stepping(message.expires_in):
+        while current is None:
+            with Sessions(db) as sessions, db.replicated():
+                async with transaction(db):
+                    await sessions.run_begin_hooks()
+                    progress = await db.lock_step(barrier, message.expires_in)
+                    if progress is None:
+                        continue
+                    current = Step(message, progress, db.steps_table)
+                    with suppress(Discard):
+                        async with db.around_block(), savepoint(db), sessions.block():
                             with current._block():
                                 yield current
-                    await db.run(_RECORD, *current._record())
-    db.check_idle()
+                    await db.record_step(barrier, *current._record())
     current._is_durable = True

@@ -15,9 +15,9 @@ from raftcoord.client.options import Duration
 from raftcoord.client.runtime.callables import check_callback, display_name
 from raftcoord.client.sagas.adapters import resolve
 from raftcoord.client.sagas.messages import accepted_identities, signing_keys
-from raftcoord.contrib.postgres.responses import StepResponse
-from raftcoord.contrib.postgres.steps import Step, async_step, step
-from raftcoord.contrib.postgres.wrappers import is_django, kind_of
+from raftcoord.contrib.sql.orms.wrappers import is_django, kind_of
+from raftcoord.contrib.sql.responses import StepResponse
+from raftcoord.contrib.sql.steps import Step, async_step, step
 
 Work = Callable[[Any, Step], Any]
 View = Callable[..., Any]
@@ -41,7 +41,7 @@ def participant(
     500.
 
     Example:
-        @postgres.participant(pool.connection, secret=SECRET)
+        @sql.participant(pool.connection, secret=SECRET)
         def stock(db, step):
             if step.do:
                 step.refuse("sold out")
@@ -59,7 +59,8 @@ def participant(
     """
     keys, accepted = signing_keys(secret), accepted_identities(identities)
     seconds = arguments.seconds("tolerance", tolerance, high=math.inf)
-    if not callable(connect) and not is_django(connect):
+    is_connection = not callable(connect) or hasattr(connect, "cursor")  # sqlite3's is callable
+    if is_connection and not is_django(connect):
         allowed = "a function that opens a connection, or Django's connection"
         text = f"connect must be {allowed}: requests cannot share one {type(connect).__name__}"
         raise arguments.WrongType(text, field="connect", allowed=allowed)

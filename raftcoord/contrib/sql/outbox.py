@@ -1,6 +1,6 @@
 """Transactional outbox: messages and sagas that begin if and only if a local transaction commits.
 
-This module inserts the rows. `relay` and `queue` pass them to the cluster.
+This module inserts the rows. `delivery` passes them to the cluster.
 """
 
 from __future__ import annotations
@@ -9,12 +9,11 @@ import json
 import sys
 import uuid
 from collections.abc import Mapping
-from typing import Any, Final, LiteralString, NamedTuple, Unpack
+from typing import Any, Final, Unpack
 
 import msgspec
 
 from raftcoord import arguments
-from raftcoord.client import Misused
 from raftcoord.client.json_values import check_value
 from raftcoord.client.options import (
     DeliveryOptions,
@@ -25,9 +24,9 @@ from raftcoord.client.options import (
 )
 from raftcoord.client.transactions import SAGA_TIMEOUT
 from raftcoord.commands import Ask, TransactionBounds
-from raftcoord.contrib.postgres import drivers, schema
-from raftcoord.contrib.postgres.drivers.base import BaseDriver
-from raftcoord.contrib.postgres.wrappers import has_not_begun
+from raftcoord.contrib.sql import databases
+from raftcoord.contrib.sql.blocking import complete
+from raftcoord.contrib.sql.operations.driver import Outgoing
 from raftcoord.errors import Malformed
 from raftcoord.server.handling import fields
 from raftcoord.server.handling.bodies import body_of
@@ -38,28 +37,6 @@ KEY_MARK: Final = "raftcoord/outbox/"
 """Part of the key of every row, between the sender's prefix and a UUID."""
 MIN_RETENTION: Final = 600_000
 """Milliseconds for which a saga's key must prevent a second run by a recovery that was delayed."""
-
-# Values are passed as text, because a program may have changed how its driver encodes json.
-# Not the default now(): `deliver` could not skip the rows of one large transaction by their `due`.
-_INSERT: Final = """
-insert into raftcoord.outbox (key, urls, meta, due)
-values (%s, %s::text::json, %s::text::json, clock_timestamp())
-"""
-# The lock lasts until the commit, so the positions of one order rise in the order of the commits.
-_ENQUEUE: Final = """
-insert into raftcoord.queue (key, name, kind, arguments)
-select %s::text, %s::text, %s::text, %s::text::json
-from pg_advisory_xact_lock(hashtextextended(%s::text, hashtext('raftcoord')))
-"""
-
-
-class _Row(NamedTuple):
-    """A new row: the statements that create its table and insert it, and its values, key first."""
-
-    table: str
-    create: LiteralString
-    insert: LiteralString
-    values: tuple[str | None, ...]
 
 
 def send(
@@ -76,27 +53,27 @@ def send(
     If the transaction commits, `recover` delivers the message at least once to each receiver.
 
     A message that fails or is rejected delays only those with the same `order`. To skip a rejected
-    one, delete its row from `raftcoord.queue`; the next one follows within 5 minutes. To skip a
+    one, delete its row from the outbox; the next one follows within 5 minutes. To skip a
     failing one, give up on its receiver with `raftcoord tx forget`.
 
     The `order` name stays locked until the transaction ends. As with row locks, use several names
-    in the same sequence everywhere, or PostgreSQL reports a deadlock.
+    in the same sequence everywhere, or the database reports a deadlock.
 
     Args:
-        connection: a psycopg, psycopg2, SQLAlchemy or Django connection, or a SQLAlchemy session.
+        connection: as for `fence`.
         urls: URL of each receiver, by name.
         meta: content of the message, a JSON object of up to 64 KiB.
         order: a name such as "order/42". Messages and sagas with the same name run one after the
             other, in the order of their commits. The call waits for other open transactions that
-            have used the name. Until the commit, each name takes a place in PostgreSQL's lock
-            table, which holds some thousands by default (`max_locks_per_transaction`).
+            have used the name. In PostgreSQL, each name takes a place in the lock table until the
+            commit; the table holds some thousands by default (`max_locks_per_transaction`).
         prefix: start of the key, such as "shop/". The rules of the identity that runs `recover`
             must cover it.
         **options: see `DeliveryOptions`. The row holds `headers` in plain text until it is deleted.
 
     Raises:
         Malformed: an argument is invalid. The transaction is unaffected.
-        Misused: the connection is in autocommit mode without a transaction, or lacks rights.
+        Misused: the connection has no transaction, tables or rights.
     """
     row = _message(_new_key(prefix), urls, meta, order, options)
     return _add(connection, row, twin="async_send")
@@ -114,7 +91,7 @@ async def async_send(
     """Add a message like `send`, on an asynchronous connection.
 
     Args:
-        connection: an asynchronous psycopg, asyncpg or SQLAlchemy connection, or an `AsyncSession`.
+        connection: as for `async_fence`.
         urls, meta, order, prefix, **options: as for `send`.
     """
     row = _message(_new_key(prefix), urls, meta, order, options)
@@ -139,13 +116,13 @@ def saga(
 
     The cluster knows that key only for the saga's `retention`. If no recovery runs for half that
     time after such an attempt, and the cluster does not have the saga, it is reported as
-    `rejected`. Check whether it ran; then delete its row from `raftcoord.queue`, or set `began` to
+    `rejected`. Check whether it ran; then delete its row from the outbox, or set `began` to
     null. A recovery that is frozen for the whole retention just as it sends the request can still
     begin the saga again.
 
     Example:
         db.execute("insert into orders values (42)")
-        postgres.saga(db, {"stock": stock_url, "payment": payment_url}, meta={"order": 42})
+        sql.saga(db, {"stock": stock_url, "payment": payment_url}, meta={"order": 42})
 
     Args:
         connection, order, prefix: as for `send`, which also has the same errors.
@@ -174,43 +151,22 @@ async def async_saga(
     return await _async_add(connection, row, twin="saga")
 
 
-def _add(connection: Any, row: _Row, *, twin: str) -> str:
-    db = drivers.blocking(connection, twin=twin)
-    with db.explain_rights(row.table):
-        db.run(row.create)
-        _require_transaction(db)
-        if has_not_begun(connection):
-            connection.begin()
-        db.run(row.insert, *row.values)
-    return str(row.values[0])
+def _add(connection: Any, row: Outgoing, *, twin: str) -> str:
+    complete(databases.blocking(connection, twin=twin).add(row))
+    return row.key
 
 
-async def _async_add(connection: Any, row: _Row, *, twin: str) -> str:
-    db = await drivers.asynchronous(connection, twin=twin)
-    with db.explain_rights(row.table):
-        await db.run(row.create)
-        _require_transaction(db)
-        if has_not_begun(connection):
-            await connection.begin()
-        await db.run(row.insert, *row.values)
-    return str(row.values[0])
+async def _async_add(connection: Any, row: Outgoing, *, twin: str) -> str:
+    db = await databases.asynchronous(connection, twin=twin)
+    await db.add(row)
+    return row.key
 
 
-def _require_transaction(db: BaseDriver) -> None:
-    """Raise Misused in autocommit mode. Most drivers show that only after a first statement."""
-    if not db.in_transaction():
-        text = "autocommit would commit the message alone: send it inside a transaction block"
-        raise Misused(text, reason="autocommit")
-
-
-def _message(key: str, urls: Any, meta: Any, order: Any, options: Mapping[str, Any]) -> _Row:
+def _message(key: str, urls: Any, meta: Any, order: Any, options: Mapping[str, Any]) -> Outgoing:
     check_known(options, DeliveryOptions)
     request = _validate(urls, meta, needs_urls=True)
-    chosen = _validate_options(options, None, urls)
-    if order is not None or chosen:  # `raftcoord.outbox` has a column for neither
-        return _queued(key, "message", request | chosen, order)
-    values = key, json.dumps(request["urls"]), json.dumps(request["meta"])
-    return _Row("outbox", schema.OUTBOX, _INSERT, values)
+    request |= _validate_options(options, None, urls)
+    return Outgoing(key, "message", request, _order_name(order))
 
 
 def _saga(
@@ -221,7 +177,7 @@ def _saga(
     timeout: Duration,
     retention: Duration,
     options: Mapping[str, Any],
-) -> _Row:
+) -> Outgoing:
     check_known(options, StepOptions)
     request = _validate(urls, meta, needs_urls=False) | _validate_options(options, "in_order", urls)
     for field, value, low, high in (
@@ -230,16 +186,15 @@ def _saga(
     ):
         seconds = arguments.seconds(field, value)
         request[field] = fields.milliseconds(field, seconds, low, high) / 1000
-    return _queued(key, "saga", request, order)
+    return Outgoing(key, "saga", request, _order_name(order))
 
 
-def _queued(key: str, kind: str, request: dict[str, Any], order: Any) -> _Row:
-    name = None
-    if order is not None:  # ASCII fits the encoding of every database
-        name = fields.name("order", arguments.name("order", order))
-        name = name.encode("ascii", "backslashreplace").decode()
-    values = key, name, kind, json.dumps(request), name
-    return _Row("queue", schema.QUEUE, _ENQUEUE, values)
+def _order_name(order: Any) -> str | None:
+    """Return the name of an order in ASCII, which fits the encoding of every database."""
+    if order is None:
+        return None
+    name = fields.name("order", arguments.name("order", order))
+    return name.encode("ascii", "backslashreplace").decode()
 
 
 def _new_key(prefix: str) -> str:

@@ -19,7 +19,7 @@ from importlib import import_module
 from typing import Any
 from weakref import WeakSet
 
-from raftcoord.contrib.postgres.wrappers import (
+from raftcoord.contrib.sql.orms.wrappers import (
     acquired_by,
     all_sessions,
     connection_of,
@@ -72,6 +72,15 @@ def mark_due(wrapper: Any) -> None:
         event = import_module("sqlalchemy.event")
         if not event.contains(wrapper, "before_cursor_execute", run_if_due):
             event.listen(wrapper, "before_cursor_execute", run_if_due)
+
+
+def run_before_transaction(wrapper: Any) -> None:
+    """Run the hooks of a SQLAlchemy `Connection` as the library begins a transaction on it."""
+    # SQLAlchemy's recipe for SQLite sends BEGIN in a hook, which would fail at the block's first
+    # statement.
+    if wrapper.dialect.name == "sqlite" and not wrapper.in_transaction():
+        wrapper.begin()
+    run_if_due(wrapper)
 
 
 def run_if_due(wrapper: Any, *_: object) -> None:

@@ -29,6 +29,11 @@ def prefix_of(client: Client) -> str:
     return f"{PREFIX}{_fetch_identity(client)}:"
 
 
+def gid_of(prefix: str, number: int, participant: str) -> str:
+    """Return the name of a part. `prefix` comes from `prefix_of`."""
+    return f"{prefix}{number}:{participant}"
+
+
 def is_of_cluster(gid: str, name: str) -> bool:
     """Return whether a part belongs to any cluster with this name."""
     return gid.split(":")[1].rpartition("-")[0] == name
@@ -43,7 +48,7 @@ def _fetch_identity(client: Client) -> str:
             continue
         if ring["members"]:
             return str(ring["members"][0]["id"])
-        # The name tells operators which cluster a part in pg_prepared_xacts belongs to.
+        # The name tells operators which cluster a prepared part belongs to.
         name = request(client, "GET", "/v1/status").value["cluster"]
         identity = f"{name}-{secrets.token_hex(6)}"
         try:  # only one of several concurrent clients succeeds

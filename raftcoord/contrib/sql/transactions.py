@@ -1,4 +1,4 @@
-"""Transactions across PostgreSQL databases."""
+"""Transactions across databases, by two-phase commit."""
 
 from __future__ import annotations
 
@@ -6,21 +6,20 @@ import math
 import time
 import uuid
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from typing import Any, Final
-
-import psycopg
 
 from raftcoord import arguments
 from raftcoord.client import Client, Misused, Transaction
 from raftcoord.client.extensions import request
 from raftcoord.client.guards import Guard
 from raftcoord.client.options import TTL, Duration, TransactionFields
-from raftcoord.contrib.postgres import blockers, copies, orms, timeouts
-from raftcoord.contrib.postgres.branches import Branch, Damaged, gid_of, prepared
-from raftcoord.contrib.postgres.databases import driver_of, log, make_ready
-from raftcoord.contrib.postgres.drivers.psycopg3 import Connection
-from raftcoord.contrib.postgres.identity import prefix_of
+from raftcoord.contrib.sql.databases import blocking
+from raftcoord.contrib.sql.identity import gid_of, prefix_of
+from raftcoord.contrib.sql.operations.driver import Driver
+from raftcoord.contrib.sql.operations.parts import Branch, Damaged, Parts, meta_of
+from raftcoord.contrib.sql.orms import begin_hooks
+from raftcoord.contrib.sql.orms.state import two_phase
 from raftcoord.errors import (
     OutcomeUnknown,
     RaftcoordError,
@@ -38,8 +37,8 @@ class Begun:
     Attributes:
         id: id assigned by the cluster.
         left: participants that could not commit right after the decision. `recover` commits them;
-            until then, reads in those databases return the old rows. If the connection to such a
-            database was lost, it is closed now.
+            until then, reads in those databases return the old rows. The connection to such a
+            database is closed now if it was lost, and always on MySQL.
     """
 
     def __init__(self) -> None:
@@ -65,6 +64,10 @@ def transaction(
     - Django: pass `connections["orders"]`, outside `atomic()`.
     - An autocommit connection is switched to a transaction for the block. An asynchronous one is
       rejected: run the block in a thread.
+    - MySQL and MariaDB: a connection whose part is left to `recover` is closed.
+
+    In PostgreSQL:
+
     - Connect directly, or through a PgBouncer database with `pool_mode=session`. In transaction
       mode, a prepared part keeps its row locks but gives up its server connection. Sessions that
       wait for those rows can then take the whole pool, and the commit queues behind them, whatever
@@ -81,10 +84,10 @@ def transaction(
 
     Args:
         client: client of the cluster that decides.
-        databases: for each participant name, an idle psycopg, SQLAlchemy or Django connection, or
-            a SQLAlchemy session.
+        databases: for each participant name, an idle connection as for `fence`, but not of
+            psycopg2 or SQLite.
         timeout: seconds after which an undecided transaction is aborted. It also limits each
-            statement of the block, unless `statement_timeout` or `lock_timeout` is lower.
+            wait for a lock, and in PostgreSQL each statement, unless your setting is lower.
         guards: conditions that must hold at commit; see `Client.transaction`.
         ttl: seconds after which the transaction is aborted if this process dies.
         prefix: gives the transaction a random key that starts with this text, such as "shop/", for
@@ -95,50 +98,60 @@ def transaction(
         TransactionDecided: a guard failed or the timeout expired. Everything was rolled back.
         OutcomeUnknown: the cluster could not be reached for the decision. Prepared parts keep their
             row locks until `recover` finishes them.
-        psycopg.Error: a database failed. Everything was rolled back.
+        The driver's error: a database failed. Everything was rolled back.
         Damaged: a part that should have been committed is gone.
     """
     fields = TransactionFields(decide="auto")
     if arguments.name("prefix", prefix):
         fields["key"] = f"{prefix}{uuid.uuid4()}"
+    drivers = {name: _driver_of(each) for name, each in databases.items()}
+    parts = {name: db.parts() for name, db in drivers.items()}
     with (
-        orms.two_phase(databases.values()) as block,
-        _transaction(client, databases, block, timeout, guards, ttl, fields) as done,
+        two_phase(drivers.values()) as block,
+        ExitStack() as exits,
+        _transaction(client, parts, block, exits, timeout, guards, ttl, fields) as done,
     ):
         yield done
+
+
+def _driver_of(connection: Any) -> Driver:
+    begin_hooks.connect(connection)
+    return blocking(connection)
 
 
 @contextmanager
 def _transaction(
     client: Client,
-    databases: Mapping[str, Any],
+    databases: Mapping[str, Parts],
     block: AbstractContextManager[None],
+    exits: ExitStack,
     timeout: Duration,
     guards: Iterable[Guard],
     ttl: Duration,
     fields: TransactionFields,
 ) -> Iterator[Begun]:
-    connections = {name: driver_of(each) for name, each in databases.items()}
-    for connection in connections.values():
-        make_ready(connection)
-    fields["meta"] = copies.meta_of([copies.locate(each) for each in connections.values()])
+    for parts in databases.values():
+        parts.check()
+    fields["meta"] = meta_of([parts.locate() for parts in databases.values()])
     done = Begun()
     branches: dict[str, Branch] = {}
     begun: Transaction | None = None
     has_voted = False
     try:
         with client.transaction(
-            connections, timeout=timeout, guards=guards, ttl=ttl, **fields
+            databases, timeout=timeout, guards=guards, ttl=ttl, **fields
         ) as begun:
             deadline = time.monotonic() + arguments.seconds("timeout", timeout)
             done.id, prefix = begun.id, prefix_of(client)  # of the cluster that began it
-            for name, connection in connections.items():
-                branches[name] = Branch(connection, gid_of(prefix, begun.id, name))
+            for name, parts in databases.items():
+                gid = gid_of(prefix, begun.id, name)
+                branches[name] = parts.branch(gid, expires_in=0.0, wait=TIMEOUT)
+                exits.callback(branches[name].abandon)
                 branches[name].begin(deadline)
             with _run_and_prepare(block, branches.values(), begun.id, deadline):
                 yield done
             has_voted = True
-            begun.vote(*connections)
+            begun.vote(*databases)
     except BaseException as error:
         # Without the votes, commit cannot have been decided.
         decision = begun.decision if begun is not None and has_voted else "abort"
@@ -158,7 +171,7 @@ def _transaction(
 def _run_and_prepare(
     block: AbstractContextManager[None], parts: Collection[Branch], number: int, deadline: float
 ) -> Iterator[None]:
-    """Run the user's code inside the `block` of `orms.two_phase`, and then prepare the parts.
+    """Run the user's code inside the `block` of `two_phase`, and then prepare the parts.
 
     Raises TransactionDecided if a database cancels a statement after the deadline. That precedes
     the vote, so the transaction can only abort.
@@ -176,12 +189,14 @@ def _run_and_prepare(
             suspects = [part]
             part.prepare()
     except Exception as error:
-        if not timeouts.is_timeout(error):
+        if not any(part.is_timeout(error) for part in parts):
             raise
         is_early = time.monotonic() < deadline  # the user has set a lower timeout
-        cause = next(filter(None, (part.explain(error) for part in suspects)), None)
+        causes = (part.explain(error) for part in suspects if part.is_timeout(error))
+        cause = next(filter(None, causes), None)
         if is_early:
-            blockers.add_note(error, cause)
+            if cause is not None:
+                error.add_note(cause)
             raise
         # The part's client may also be alive, and wait in a deadlock across databases.
         remedy = "Retry it" if cause is None else f"{cause}. Otherwise, retry"
@@ -205,8 +220,9 @@ def _apply_decision(
                 each.finish(decision)
         except Damaged as error:
             damaged = error
-        except psycopg.Error as error:
-            log.warning("%s did not %s and is left to recovery: %s", each.gid, decision, error)
+        except each.errors as error:
+            text = "%s did not %s and is left to recovery: %s"
+            each.log.warning(text, each.gid, decision, error)
             done.left.append(name)
         else:
             if decision == "commit":
@@ -225,7 +241,7 @@ def acknowledge(client: Client, number: int, participant: str, decision: str = "
 def acknowledge_abort(client: Client, state: Mapping[str, Any], participant: str) -> None:
     """Acknowledge the abort of a saga or TCC transaction, which is kept until then.
 
-    This may precede the rollback: recovery also rolls back the parts of a forgotten transaction.
+    It is safe before the rollback: recovery also rolls back the parts of a forgotten transaction.
     """
     entry = state.get("participants", {}).get(participant)
     if state.get("ask") and entry is not None and "callback" not in entry:
@@ -244,7 +260,7 @@ def branch(
 
     Example:
         with branch(client, transaction_id, "orders-db", connection):
-            connection.execute("insert into orders values (42)")
+            connection.cursor().execute("insert into orders values (42)")
 
     Args:
         client: client of the cluster that decides.
@@ -258,12 +274,14 @@ def branch(
         UnknownParticipant: the transaction has no such participant.
         VoteConflict: the participant has already voted.
         OutcomeUnknown: as for `transaction`, or there was no decision in time.
-        psycopg.Error: the database failed, and the transaction aborts.
+        The driver's error: the database failed, and the transaction aborts.
     """
     wait = arguments.seconds("wait", wait)
+    db = _driver_of(connection)
     with (
-        orms.two_phase([connection]) as block,
-        _branch(client, number, participant, driver_of(connection), block, wait),
+        two_phase([db]) as block,
+        ExitStack() as exits,
+        _branch(client, number, participant, db.parts(), block, exits, wait),
     ):
         yield
 
@@ -273,28 +291,30 @@ def _branch(
     client: Client,
     number: int,
     participant: str,
-    connection: Connection,
+    parts: Parts,
     block: AbstractContextManager[None],
+    exits: ExitStack,
     wait: float,
 ) -> Iterator[None]:
-    make_ready(connection)
+    parts.check()
     before = client.transaction_state(number)
     if before["decision"] == "abort":
         acknowledge_abort(client, before, participant)
     _check(before, participant)
     deadline = time.monotonic() + before.get("expires_in", math.inf)
     gid = gid_of(prefix_of(client), number, participant)
-    if gid in prepared(connection, gid):
+    part = parts.branch(gid, expires_in=before.get("expires_in", 0.0), wait=wait)
+    if parts.is_taken(gid):
         text = f"{gid} is prepared already, by an earlier attempt: `recover` finishes it"
         raise Misused(text, reason="prepared")
-    part = Branch(connection, gid, before.get("expires_in", 0.0))
+    exits.callback(part.abandon)
     target = f"/v1/transactions/{number}/votes"
     try:
         part.begin(deadline)
         with _run_and_prepare(block, [part], number, deadline):
             yield
     except BaseException:
-        with suppress(psycopg.Error):
+        with suppress(*part.errors):
             part.finish("abort")
         with suppress(RaftcoordError):
             request(client, "POST", target, {"participant": participant, "vote": "abort"})
@@ -334,7 +354,7 @@ def _check(state: Mapping[str, Any], participant: str) -> None:
         raise VoteConflict(text, id=number, participant=participant, vote=entry["vote"])
     if state.get("ask") == "in_order" and "callback" in entry:
         # The cluster would not await its acknowledgement, and could forget the commit too early.
-        text = f"{participant} is a saga step with a URL, which cannot prepare: use postgres.step"
+        text = f"{participant} is a saga step with a URL, which cannot prepare: use step()"
         raise Misused(text, reason="step")
 
 

@@ -7,15 +7,10 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
-from typing import Any, Final
+from typing import Any
 
 from raftcoord.client import Misused
 from raftcoord.errors import Malformed
-
-_USE_A_THREAD: Final = (
-    "this function has no asynchronous form, so run the block in a thread (asyncio.to_thread) with"
-    " a connection from psycopg.connect()"
-)
 
 
 def is_django(connection: Any) -> bool:
@@ -28,14 +23,14 @@ def kind_of(connection: object) -> str:
     return f"{type(connection).__module__}.{type(connection).__name__}"
 
 
-def unwrap(connection: Any, remedy: str = _USE_A_THREAD) -> tuple[Any, Any]:
+def unwrap(connection: Any, remedy: str) -> tuple[Any, Any]:
     """Return the driver's connection, and SQLAlchemy's `Connection` around it or None.
 
     Raises Malformed, with `remedy`, if it is asynchronous.
     """
     if is_async(connection):
         text = f"{kind_of(connection)} is asynchronous: {remedy}"
-        allowed = "psycopg.Connection, sqlalchemy.Connection, sqlalchemy.orm.Session"
+        allowed = "a blocking connection or session"
         raise Malformed(text, field="databases", allowed=allowed)
     if is_django(connection):
         connection.ensure_connection()
@@ -47,12 +42,13 @@ def unwrap(connection: Any, remedy: str = _USE_A_THREAD) -> tuple[Any, Any]:
 
 
 async def async_unwrap(connection: Any) -> tuple[Any, Any]:
-    """Do the same as `unwrap` for an asynchronous connection."""
+    """Do the same as `unwrap` for an asynchronous connection. The wrapper is blocking."""
     if is_session(connection) and is_async(connection):
         with _explain_unbound(connection):
             connection = await connection.connection()
     if hasattr(connection, "get_raw_connection"):
-        return (await connection.get_raw_connection()).driver_connection, connection
+        raw = await connection.get_raw_connection()
+        return raw.driver_connection, connection.sync_connection
     return connection, None
 
 
@@ -111,11 +107,6 @@ def forbid_ending(wrapper: Any) -> Iterator[None]:
 def is_session(connection: Any) -> bool:
     """Return whether this is a SQLAlchemy session, plain or scoped, blocking or asynchronous."""
     return hasattr(type(connection), "get_bind")
-
-
-def has_not_begun(connection: Any) -> bool:
-    """Return whether this is a SQLAlchemy connection that needs begin() before a commit()."""
-    return hasattr(connection, "in_transaction") and not connection.in_transaction()
 
 
 def is_async(connection: Any) -> bool:

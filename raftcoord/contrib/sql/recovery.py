@@ -7,60 +7,40 @@ rolled back. It remembers a committed one until each part is known to have commi
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from datetime import timedelta
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
-from psycopg import errors
-
 from raftcoord import arguments
-from raftcoord.client import Client, Misused
+from raftcoord.client import Client
 from raftcoord.client.extensions import request
 from raftcoord.client.options import Duration
 from raftcoord.client.transactions import has_reached
-from raftcoord.contrib.postgres import begin_hooks, copies, queue, relay, schema
-from raftcoord.contrib.postgres.branches import (
-    MAX_GID_BYTES,
+from raftcoord.contrib.sql import databases, delivery
+from raftcoord.contrib.sql.identity import PREFIX, gid_of, is_of_cluster, prefix_of
+from raftcoord.contrib.sql.operations.parts import (
     Damaged,
-    await_standbys,
-    commit,
-    marked,
-    prepared,
-    roll_back,
+    Location,
+    Parts,
+    Unfinished,
+    locations_in,
 )
-from raftcoord.contrib.postgres.databases import driver_of, has_table, make_ready, run_alone
-from raftcoord.contrib.postgres.drivers.psycopg3 import Connection
-from raftcoord.contrib.postgres.identity import PREFIX, is_of_cluster, prefix_of
-from raftcoord.contrib.postgres.transactions import acknowledge, acknowledge_abort
+from raftcoord.contrib.sql.operations.records import Records
+from raftcoord.contrib.sql.orms import begin_hooks
+from raftcoord.contrib.sql.transactions import acknowledge, acknowledge_abort
 from raftcoord.errors import Forbidden, Forgotten, OutcomeLost, UnknownTransaction
 
-MARKER_RETENTION: Final = "3 days"
+MARKER_RETENTION: Final = timedelta(days=3)
 """Minimum age of a marker before it is deleted. `transaction` may take a day; `branch`, which may
 take 30, dates its marker at the timeout."""
-STEP_RETENTION: Final = "35 days"
+STEP_RETENTION: Final = timedelta(days=35)
 """Minimum time from a step's last request to the deletion of its row; exceeds every timeout."""
 STEPS_PER_RUN: Final = 10_000
 CHECKS_PER_RUN: Final = 1_000
 """Old rows of each table that a recovery with a prefix examines. Each costs a request."""
-ORPHAN_AGE: Final = "5 minutes"
+ORPHAN_AGE: Final = timedelta(minutes=5)
 """Age at which a part of another cluster with this cluster's name is reported. If that cluster
 were still running, it would have finished the part."""
-
-# Not starts_with(): with the C collation, it can lead to a scan of all this cluster's markers.
-_OLD_MARKERS: Final = (
-    "from raftcoord.branches where at < now() - %s::interval and strpos(gid, %s) = 1"
-)
-_OLD_STEPS: Final = "from raftcoord.steps where cluster = %s and at < now() - %s::interval"
-# The second value says whether the ids are those of pending transactions, or of ended ones.
-_EXPIRE_STEPS: Final = f"""
-with batch as (
-    select ctid as place, (transaction = any(%s)) = %s as is_pending {_OLD_STEPS}
-    order by at limit %s for update skip locked
-), renewed as (
-    update raftcoord.steps set at = now()
-    where ctid = any(array(select place from batch where is_pending))
-)
-delete from raftcoord.steps where ctid = any(array(select place from batch where not is_pending))
-"""
 
 
 class Part(NamedTuple):
@@ -71,7 +51,7 @@ class Part(NamedTuple):
     - `committed`, `rolled back`: the part is finished.
     - `sent`: the cluster has accepted the message or saga.
     - `open`: the transaction is undecided. A later recovery finishes the part.
-    - `busy`: another session is finishing the part. A later recovery checks it again.
+    - `busy`: another session holds the part, or is finishing it. A later recovery checks it again.
 
     These outcomes need an operator:
 
@@ -81,10 +61,11 @@ class Part(NamedTuple):
     - `lost`: the cluster was restored from a backup without the decision.
     - `damaged`: the decision was commit, but the part was rolled back manually, or lost in a
       failover or restore of the database.
+    - `stranded`: a MySQL server has lost track of the part, which holds its rows until a restart.
     - `rejected`: the message or saga cannot be passed on; the column `error` has the reason.
 
     Attributes:
-        gid: name of the part in `pg_prepared_xacts`, or key of the message.
+        gid: name of the part, or key of the message.
         transaction: id of the transaction; 0 for a rejected message.
         participant: name of the participant, or the receivers of a sent message.
         outcome: see above.
@@ -98,7 +79,7 @@ class Part(NamedTuple):
     @property
     def needs_help(self) -> bool:
         """Whether only an operator can finish it."""
-        return self.outcome in ("forbidden", "unknown", "lost", "damaged", "rejected")
+        return self.outcome in ("forbidden", "unknown", "lost", "damaged", "stranded", "rejected")
 
 
 def recover(
@@ -110,11 +91,11 @@ def recover(
     regularly; several processes may do so concurrently. If one dies, another takes over its
     messages after 10 seconds. At most 100 rejected rows of each table are returned.
 
-    A committed part leaves its name in `raftcoord.branches` for some days, which tells it from one
+    A committed part leaves a marker row with its name for some days, which tells it from one
     that was rolled back by hand. Only this cluster's rows are deleted, and every run reads past the
     others: delete those of a former cluster yourself, once it has no prepared parts.
 
-    A copy of a database, such as a new shard, does not report the parts of its source, nor the
+    A copy of a PostgreSQL database, such as a shard, does not report its source's parts, nor the
     source those of the copy. The exceptions are transactions of versions before 0.5, and those that
     were unfinished when the copy was first used: before you repair a `damaged` part, recover every
     copy. A copy also commits and acknowledges the prepared parts that it has inherited, so keep the
@@ -126,54 +107,62 @@ def recover(
 
     Args:
         client: client of the cluster that decides.
-        connection: as for `transaction`. Its role must have prepared the parts or be a superuser.
-            Connect directly, or through a PgBouncer database that only recovery uses: in any mode,
-            sessions that wait for a prepared part can fill a shared pool.
+        connection: as for `transaction`, or to SQLite. In PostgreSQL, its role must have prepared
+            the parts or be a superuser. Connect directly, or through a PgBouncer database that only
+            recovery uses: in any mode, sessions that wait for a prepared part can fill a shared
+            pool.
         wait: seconds to wait, in all, for messages and sagas that others of their order follow.
         prefix: prefix of the client's rule for transactions, if it has one. Recovery then lists
             only the transactions with such keys, and keeps the rows of those that it may not read.
 
     Raises:
-        psycopg.Error: a statement or the connection failed.
+        The driver's error: a statement or the connection failed.
         Misused: the connection or the database cannot be used; the message says why.
         Unavailable: the cluster could not be reached. Run the recovery again later.
     """
-    begin_hooks.connect(connection)
-    connection, seconds = driver_of(connection), arguments.seconds("wait", wait)
-    found = _recover_parts(client, connection, arguments.name("prefix", prefix))
-    run_alone(connection, schema.REPAIR)
-    found += [
-        Part(*message, "sent") for message in relay.deliver(client, connection, rejected=True)
-    ]
-    found += deliver(client, connection, seconds)
-    if has_table(connection, "steps"):
-        _delete_old_steps(client, connection, prefix)
-    return found + [Part(key, 0, "", "rejected") for key in relay.rejections(connection)]
+    records, seconds = _records_of(connection), arguments.seconds("wait", wait)
+    prefix, parts = arguments.name("prefix", prefix), records.check()
+    found = [] if parts is None else _recover_parts(client, parts, prefix)
+    records.maintain()
+    sent = records.relay(client, rejected=True) + delivery.deliver(client, records, seconds)
+    found += [Part(*message, "sent") for message in sent]
+    _delete_old_steps(client, records, prefix)
+    return found + [Part(key, 0, "", "rejected") for key in records.rejections()]
 
 
-def deliver(client: Client, connection: Connection, wait: float) -> list[Part]:
-    """Pass the new messages and sagas of the outbox to the cluster; `wait` is as in `recover`."""
-    sent = relay.deliver(client, connection) + queue.deliver(client, connection, wait)
+def deliver(client: Client, connection: Any, wait: float) -> list[Part]:
+    """Pass new messages and sagas to the cluster, between runs of `recover` on this connection."""
+    sent = delivery.deliver(client, _records_of(connection), wait)
     return [Part(*message, "sent") for message in sent]
 
 
-def _delete_old_steps(client: Client, connection: Connection, key_prefix: str) -> None:
+def rejections(connection: Any) -> dict[str, str]:
+    """Return the reasons for the rows that `recover` reports as rejected, by key."""
+    return _records_of(connection).rejections()
+
+
+def _records_of(connection: Any) -> Records:
+    begin_hooks.connect(connection)
+    return databases.blocking(connection).records()
+
+
+def _delete_old_steps(client: Client, records: Records, key_prefix: str) -> None:
     """Delete old barrier rows of this cluster, unless it may still send a request for them."""
+    if not records.has_steps():
+        return
     cluster = request(client, "GET", "/v1/status").value["cluster"]
     # The extra hour collects rows, so that most runs need not list the transactions.
-    query = f"select 1 {_OLD_STEPS} - interval '1 hour' limit 1"
-    if not run_alone(connection, query, cluster, STEP_RETENTION):
+    if not records.old_steps(cluster, STEP_RETENTION + timedelta(hours=1), 1):
         return
     if key_prefix:
-        query = f"select transaction {_OLD_STEPS} order by at limit %s"
-        rows = run_alone(connection, query, cluster, STEP_RETENTION, CHECKS_PER_RUN)
-        ended = _ended(client, {number for (number,) in rows})
-        run_alone(connection, _EXPIRE_STEPS, ended, False, cluster, STEP_RETENTION, len(rows))
+        numbers = records.old_steps(cluster, STEP_RETENTION, CHECKS_PER_RUN)
+        ended = _ended(client, set(numbers))
+        records.expire_steps(cluster, STEP_RETENTION, len(numbers), ended, pending=False)
         return
     # Open ones first: a transaction that is decided meanwhile is in a later list.
     states = "open", "committed", "undoing", "lost"
     pending = [record["id"] for state in states for record in _listed(client, state)]
-    run_alone(connection, _EXPIRE_STEPS, pending, True, cluster, STEP_RETENTION, STEPS_PER_RUN)
+    records.expire_steps(cluster, STEP_RETENTION, STEPS_PER_RUN, pending, pending=True)
 
 
 def _ended(client: Client, numbers: Iterable[int]) -> list[int]:
@@ -194,43 +183,37 @@ def _ended(client: Client, numbers: Iterable[int]) -> list[int]:
     return ended
 
 
-def _recover_parts(client: Client, connection: Connection, key_prefix: str) -> list[Part]:
-    try:
-        make_ready(connection, create=False)
-    except Misused as error:
-        if error.fields["reason"] in ("max_prepared_transactions", "setup"):
-            return []  # no client can have prepared a part
-        raise
+def _recover_parts(client: Client, parts: Parts, key_prefix: str) -> list[Part]:
     prefix = prefix_of(client)
     status = request(client, "GET", "/v1/status").value
     ancestors = status["ancestors"]
-    found = _former_parts(connection, prefix, status)
-    for gid in prepared(connection, prefix):
+    found = _former_parts(parts, prefix, status)
+    for gid in parts.prepared(prefix):
         number, participant = gid.removeprefix(prefix).split(":", 1)
-        outcome = _finish(client, connection, gid, int(number), participant)
+        outcome = _finish(client, parts, gid, int(number), participant)
         found.append(Part(gid, int(number), participant, outcome))
     last_inherited = max((one["last_transaction"] for one in ancestors), default=0)
-    return found + _reconcile(client, connection, prefix, last_inherited, key_prefix)
+    return found + _reconcile(client, parts, prefix, last_inherited, key_prefix)
 
 
-def _former_parts(connection: Connection, prefix: str, status: dict[str, Any]) -> list[Part]:
+def _former_parts(parts: Parts, prefix: str, status: dict[str, Any]) -> list[Part]:
     """Return the parts of former clusters, which this cluster has no decision for.
 
     An ancestor's part is `lost` if the backup lacks its identity. A part is `unknown` if its
     cluster was replaced by a new one of the same name.
     """
-    searches: dict[str, tuple[str, str | None]] = {status["cluster"]: ("unknown", ORPHAN_AGE)}
+    searches: dict[str, tuple[str, timedelta | None]] = {status["cluster"]: ("unknown", ORPHAN_AGE)}
     searches |= {one["cluster"]: ("lost", None) for one in status["ancestors"]}
     found = []
     for cluster, (outcome, age) in searches.items():
-        for gid in prepared(connection, f"{PREFIX}{cluster}-", age):
+        for gid in parts.prepared(f"{PREFIX}{cluster}-", age):
             if is_of_cluster(gid, cluster) and not gid.startswith(prefix):
                 _, _, number, participant = gid.split(":", 3)
                 found.append(Part(gid, int(number), participant, outcome))
     return found
 
 
-def _finish(client: Client, connection: Connection, gid: str, number: int, participant: str) -> str:
+def _finish(client: Client, parts: Parts, gid: str, number: int, participant: str) -> str:
     try:
         state: Mapping[str, Any] = client.transaction_state(number)
     except UnknownTransaction:
@@ -246,25 +229,35 @@ def _finish(client: Client, connection: Connection, gid: str, number: int, parti
         state = {"decision": "abort"}  # without its vote, commit was never decided
     try:
         if state["decision"] == "abort":
-            acknowledge_abort(client, state, participant)
-            roll_back(connection, gid)
+            _roll_back(client, parts, gid, state, participant)
             return "rolled back"
         if state["decision"] is None:
             return "open"
-        commit(connection, gid)
-    except errors.ObjectNotInPrerequisiteState:
-        return "busy"
-    except errors.InsufficientPrivilege:
-        return "forbidden"
+        parts.commit(gid)
+    except Unfinished as error:
+        return str(error)
     except Damaged:
         return "committed" if _is_acked(client, number, participant) else "damaged"
     acknowledge(client, number, participant)
     return "committed"
 
 
+def _roll_back(
+    client: Client, parts: Parts, gid: str, state: Mapping[str, Any], participant: str
+) -> None:
+    """Roll a part back, and acknowledge the abort. Raises Unfinished."""
+    if parts.is_held_by_client:
+        parts.roll_back(gid)
+        acknowledge_abort(client, state, participant)
+    else:
+        # A rollback leaves no trace, so after a crash no recovery would acknowledge it.
+        acknowledge_abort(client, state, participant)
+        parts.roll_back(gid)
+
+
 def _reconcile(
     client: Client,
-    connection: Connection,
+    parts: Parts,
     prefix: str,
     last_inherited: int,
     key_prefix: str,
@@ -276,47 +269,45 @@ def _reconcile(
             was acknowledged to one of them may have been deleted.
         key_prefix: the `prefix` of `recover`.
     """
-    here = copies.locate(connection)
+    here = parts.locate()
     # Prepared parts before markers: a part that commits meanwhile is in at least one of them.
-    waiting: dict[str, tuple[int, str, copies.Location | None]] = {}
+    waiting: dict[str, tuple[int, str, Location | None]] = {}
     for record in _listed(client, "committed", key_prefix):
-        locations = copies.locations_in(record)
+        locations = locations_in(record)
         for participant, entry in record["participants"].items():
-            gid = f"{prefix}{record['id']}:{participant}"
-            if not entry["acked"] and len(gid.encode()) <= MAX_GID_BYTES:
+            if not entry["acked"]:
+                gid = gid_of(prefix, record["id"], participant)
                 waiting[gid] = record["id"], participant, locations.get(participant)
-    present = set(prepared(connection, prefix))
-    done = marked(connection, waiting)
-    if done:
-        await_standbys(connection)
+    present = set(parts.prepared(prefix))
+    done = parts.committed(waiting)
+    stranded = parts.stranded(waiting.keys() - present - done)
     found = []
     for gid, (number, participant, location) in waiting.items():
         if gid in done:
             acknowledge(client, number, participant)
+        elif gid in stranded:
+            found.append(Part(gid, number, participant, "stranded"))
         elif (
             gid not in present
             and location is not None
-            and copies.is_own(connection, here, location)
+            and parts.is_own(here, location)
             and not _is_acked(client, number, participant)
         ):
             outcome = "lost" if number <= last_inherited else "damaged"
             found.append(Part(gid, number, participant, outcome))
     if key_prefix:
-        _delete_ended_markers(client, connection, prefix)
+        _delete_ended_markers(client, parts, prefix)
     else:
-        query = f"delete {_OLD_MARKERS} and gid <> all(%s)"
-        run_alone(connection, query, MARKER_RETENTION, prefix, list(waiting))
+        parts.delete_old_markers(prefix, MARKER_RETENTION, waiting)
     return found
 
 
-def _delete_ended_markers(client: Client, connection: Connection, prefix: str) -> None:
+def _delete_ended_markers(client: Client, parts: Parts, prefix: str) -> None:
     """Delete the old markers whose transactions are known to have ended."""
-    query = f"select gid {_OLD_MARKERS} order by at limit %s"
-    rows = run_alone(connection, query, MARKER_RETENTION, prefix, CHECKS_PER_RUN)
-    numbers = {gid: int(gid.removeprefix(prefix).partition(":")[0]) for (gid,) in rows}
+    gids = parts.old_markers(prefix, MARKER_RETENTION, CHECKS_PER_RUN)
+    numbers = {gid: int(gid.removeprefix(prefix).partition(":")[0]) for gid in gids}
     ended = set(_ended(client, set(numbers.values())))
-    if gids := [gid for gid, number in numbers.items() if number in ended]:
-        run_alone(connection, "delete from raftcoord.branches where gid = any(%s)", gids)
+    parts.delete_markers([gid for gid, number in numbers.items() if number in ended])
 
 
 def _is_acked(client: Client, number: int, participant: str) -> bool:

@@ -1,40 +1,41 @@
 """Keeps SQLAlchemy and Django consistent with a transaction that this library ends.
 
 An ORM holds work outside the database: unflushed objects and commit hooks. If it missed a rollback,
-its next commit would apply that work. Neither ORM is imported unless the program uses it.
+its next commit would apply that work.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import (
+    AbstractAsyncContextManager,
     AbstractContextManager,
     ExitStack,
     asynccontextmanager,
     contextmanager,
     suppress,
 )
+from functools import partial
 from importlib import import_module
 from typing import Any, Self
 
 from raftcoord.client import Misused
-from raftcoord.contrib.postgres import begin_hooks
-from raftcoord.contrib.postgres.drivers.base import Driver
-from raftcoord.contrib.postgres.wrappers import acquired_by, all_sessions, is_django, unwrap
+from raftcoord.contrib.sql.blocking import awaitable, complete, entered
+from raftcoord.contrib.sql.operations.driver import Discard, Driver, unusable
+from raftcoord.contrib.sql.orms import begin_hooks
+from raftcoord.contrib.sql.orms.wrappers import acquired_by, all_sessions
 
 
 class Sessions:
     """The SQLAlchemy sessions that use some connections, during one transaction.
 
     Enter it around the transaction, and `block` around the user's code inside the transaction.
-
-    Args:
-        connections: pairs of a driver's connection, and SQLAlchemy's `Connection` on it or None.
     """
 
-    def __init__(self, *connections: tuple[object, Any]) -> None:
-        self._drivers = [driver for driver, _ in connections]
-        self._wrappers = [wrapper for _, wrapper in connections if wrapper is not None]
+    def __init__(self, *databases: Driver) -> None:
+        self._databases = databases
+        self._drivers = [db.connection for db in databases]
+        self._wrappers = [db.wrapper for db in databases if db.wrapper is not None]
         self._savepoints: list[Any] = []
         self._added_before: dict[Any, list[Any]] = {}
         self._hooks_before: dict[Any, list[Any]] = {}
@@ -48,40 +49,27 @@ class Sessions:
         if error is not None:
             self._discard()
 
-    def run_begin_hooks(self) -> None:
+    async def run_begin_hooks(self) -> None:
         """Run SQLAlchemy's begin hooks in the transaction that the library has just begun."""
         for wrapper in self._wrappers:
-            begin_hooks.run_if_due(wrapper)
-
-    async def async_run_begin_hooks(self) -> None:
-        """Do the same as `run_begin_hooks` for asynchronous connections."""
-        await self._in_greenlet(self.run_begin_hooks)
-
-    @contextmanager
-    def block(self) -> Iterator[None]:
-        """Flush the sessions at the end of the block, or discard their changes if it raises."""
-        try:
-            self._begin()
-            yield
-            self._flush()
-        except BaseException:
-            self._roll_back()
-            raise
+            await self._call(partial(begin_hooks.run_before_transaction, wrapper))
 
     @asynccontextmanager
-    async def async_block(self) -> AsyncIterator[None]:
-        """Run the block like `block`, for asynchronous sessions."""
+    async def block(self) -> AsyncIterator[None]:
+        """Flush the sessions at the end of the block, or discard their changes if it raises."""
         try:
-            await self._in_greenlet(self._begin)
+            await self._call(self._begin)
             yield
-            await self._in_greenlet(self._flush)
+            await self._call(self._flush)
         except BaseException:
-            await self._in_greenlet(self._roll_back)
+            await self._call(self._roll_back)
             raise
 
-    async def _in_greenlet(self, method: Callable[[], None]) -> None:
+    async def _call(self, method: Callable[[], None]) -> None:
         if self._wrappers or self._savepoints or self._find():
-            await import_module("sqlalchemy.util").greenlet_spawn(method)
+            await self._databases[0].call(method)
+        else:  # SQLAlchemy may not be installed
+            method()
 
     def _find(self) -> list[Any]:
         return [each for each in all_sessions() if _uses(each, self._drivers)]
@@ -152,42 +140,57 @@ def _hooks(session: Any) -> tuple[Any, Any]:
     return session.dispatch.before_commit.listeners, session.dispatch.after_commit.listeners
 
 
-def atomic(connection: Any, db: Driver) -> AbstractContextManager[object]:
-    """Return a transaction or a savepoint. Django's ORM needs one that Django knows of."""
-    if is_django(connection):
-        return _django_atomic(connection, db.after_commit)
-    return db.transaction()
+def transaction(db: Driver) -> AbstractAsyncContextManager[object]:
+    """Return a step's transaction. Django's ORM needs one that Django knows of."""
+    if db.django is None:
+        return db.transaction()
+    return awaitable(_django_atomic(db, db.after_commit))
+
+
+def savepoint(db: Driver) -> AbstractAsyncContextManager[object]:
+    """Return the savepoint around a step's block."""
+    return db.savepoint() if db.django is None else awaitable(_django_atomic(db))
 
 
 @contextmanager
-def _django_atomic(connection: Any, *first_hooks: Callable[[], None]) -> Iterator[None]:
-    with import_module("django.db.transaction").atomic(connection.alias):
-        for hook in first_hooks:
-            connection.on_commit(hook)
-        yield
-        connection.validate_no_broken_transaction()  # `atomic` would roll back without an error
+def _django_atomic(db: Driver, *first_hooks: Callable[[], None]) -> Iterator[None]:
+    failure: BaseException | None = None
+    try:
+        with import_module("django.db.transaction").atomic(db.django.alias):
+            for hook in first_hooks:
+                db.django.on_commit(hook)
+            try:
+                yield
+                db.django.validate_no_broken_transaction()  # `atomic` would roll back in silence
+            except BaseException as error:
+                failure = error
+                raise
+    except Exception as error:
+        if not db.is_lost_savepoint(error):
+            raise
+        # Django's rollback to the savepoint hides the error that has ended the transaction.
+        if failure is None or isinstance(failure, Discard) or db.is_lost_savepoint(failure):
+            raise unusable("ended") from error
+        raise failure from failure.__cause__
 
 
 @contextmanager
-def two_phase(connections: Iterable[Any]) -> Iterator[AbstractContextManager[None]]:
+def two_phase(databases: Collection[Driver]) -> Iterator[AbstractContextManager[None]]:
     """Enclose a two-phase transaction, and yield the context manager for the user's block in it."""
-    connections = list(connections)
-    of_django = [each for each in connections if is_django(each)]
-    for each in connections:
-        begin_hooks.connect(each)
+    of_django = [db for db in databases if db.django is not None]
 
     @contextmanager
     def block() -> Iterator[None]:
-        sessions.run_begin_hooks()
+        complete(sessions.run_begin_hooks())
         with ExitStack() as savepoints:
-            for each in of_django:
-                savepoints.enter_context(_django_atomic(each))
-            with sessions.block():
+            for db in of_django:
+                savepoints.enter_context(_django_atomic(db))
+            with entered(sessions.block()):
                 yield
 
-    with Sessions(*map(unwrap, connections)) as sessions, ExitStack() as stack:
-        for each in of_django:
-            stack.enter_context(_django_two_phase(each))
+    with Sessions(*databases) as sessions, ExitStack() as stack:
+        for db in of_django:
+            stack.enter_context(_django_two_phase(db.django))
         yield block()
 
 
@@ -195,7 +198,7 @@ def two_phase(connections: Iterable[Any]) -> Iterator[AbstractContextManager[Non
 def _django_two_phase(connection: Any) -> Iterator[None]:
     """Update Django's state as its own `commit` and `rollback` would, which cannot be called."""
     autocommit, hooks = connection.autocommit, list(connection.run_on_commit)
-    connection.autocommit = False  # `Branch` switches the psycopg connection
+    connection.autocommit = False  # `Branch` switches the driver's connection
     try:
         yield
     except BaseException:

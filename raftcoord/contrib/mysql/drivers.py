@@ -1,0 +1,122 @@
+"""PyMySQL, mysqlclient, mysql-connector, aiomysql and asyncmy.
+
+Each is imported already when its class here is used.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from typing import Any, ClassVar
+
+from raftcoord.contrib.mysql.sessions import MySql
+from raftcoord.contrib.mysql.xa import MySqlRecords, XaParts
+from raftcoord.contrib.sql.operations.parts import Parts
+from raftcoord.contrib.sql.operations.records import Records
+
+
+class _Common(MySql):
+    package: ClassVar[str]
+
+    @property
+    def _package(self) -> Any:
+        return sys.modules[self.package]
+
+    def parts(self) -> Parts:
+        return XaParts(self, self._package.Error)
+
+    def records(self) -> Records:
+        return MySqlRecords(self, self._package.Error)
+
+
+class _Blocking(_Common):
+    def _cursor(self) -> Any:
+        return self.connection.cursor(sys.modules[f"{self.package}.cursors"].Cursor)
+
+    async def _execute(self, statement: str) -> Sequence[Sequence[object]]:
+        with closing(self._cursor()) as cursor:
+            cursor.execute(statement)
+            return list(cursor.fetchall()) if cursor.description else []
+
+    def _is_closed(self) -> bool:
+        return not self.connection.open
+
+
+class PyMySql(_Blocking):
+    """A PyMySQL connection."""
+
+    package = "pymysql"
+
+    async def _close(self) -> None:
+        self.connection._force_close()  # after close(), a second close() would raise
+
+
+class MysqlClient(_Blocking):
+    """A mysqlclient connection."""
+
+    package = "MySQLdb"
+
+    async def _close(self) -> None:
+        # After close(), a second close() would raise.
+        with suppress(self._package.Error):
+            await self._execute("kill connection_id()")
+
+
+class Connector(_Blocking):
+    """A mysql-connector connection."""
+
+    package = "mysql.connector"
+
+    def _cursor(self) -> Any:
+        return self.connection.cursor(buffered=True, raw=False)
+
+    def _is_closed(self) -> bool:
+        return False  # is_connected() would cost a round trip, and cursor() calls it anyway
+
+    async def _close(self) -> None:
+        self.connection.disconnect()
+
+
+class PooledConnector(Connector):
+    """A connection from mysql-connector's pool."""
+
+    async def abandon(self) -> None:
+        await super().abandon()
+        # The pool resets each connection that returns, and loses its place if that fails.
+        with suppress(self._package.Error):
+            self.connection.reconnect()
+
+
+class _Asynchronous(_Common):
+    is_async = True
+
+    async def _execute(self, statement: str) -> Sequence[Sequence[object]]:
+        async with self.connection.cursor(sys.modules[f"{self.package}.cursors"].Cursor) as cursor:
+            await cursor.execute(statement)
+            return list(await cursor.fetchall()) if cursor.description else []
+
+    async def _close(self) -> None:
+        self.connection.close()
+
+    async def discard_if_closed(self) -> None:
+        if self._is_closed():
+            await self.disconnect()
+
+
+class Aiomysql(_Asynchronous):
+    """An aiomysql connection."""
+
+    package = "aiomysql"
+
+    def _is_closed(self) -> bool:
+        return bool(self.connection.closed)
+
+
+class Asyncmy(_Asynchronous):
+    """An asyncmy connection."""
+
+    package = "asyncmy"
+
+    def _is_closed(self) -> bool:
+        return not self.connection.connected

@@ -1,0 +1,332 @@
+"""Transactions, settings and errors on a connection to MySQL or MariaDB, for any driver.
+
+DDL, BEGIN and `SET autocommit = 1` commit an open transaction, and the drivers' own flags do not
+tell reliably whether there is one. So the server is asked before any of those statements.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from abc import abstractmethod
+from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from raftcoord.client import Misused
+from raftcoord.contrib.mysql import codes, schema, servers
+from raftcoord.contrib.mysql.codes import code_of
+from raftcoord.contrib.mysql.servers import Release, Settings
+from raftcoord.contrib.sql.operations.driver import (
+    Barrier,
+    Discard,
+    Fence,
+    Progress,
+    Rows,
+    unusable,
+)
+from raftcoord.contrib.sql.operations.portable import Portable, old_snapshot
+from raftcoord.contrib.sql.orms.wrappers import forbid_ending
+
+log = logging.getLogger("raftcoord.mysql")
+
+_END: Final = "and no chain no release"
+"""SQL that overrides the session's `completion_type`."""
+_APPLIER_IS_RUNNING: Final = 11
+"""Column of SHOW REPLICA STATUS. Its name differs between MySQL and MariaDB."""
+_BLOCKED: Final = (
+    "The statement waited for another transaction, or for a prepared part that needs `raftcoord tx"
+    " recover`. To end the transactions of frozen clients, lower their wait_timeout"
+)
+_checked: WeakKeyDictionary[Any, Release] = WeakKeyDictionary()
+"""The connections whose server has passed `check`."""
+
+
+def _literal(value: str | float | None) -> str:
+    """Return a value as SQL. Hexadecimal means the same in every character set and SQL mode."""
+    if isinstance(value, str):
+        return f"x'{value.encode().hex()}'"
+    return "null" if value is None else repr(value)
+
+
+def _as_text(value: object) -> object:
+    return value.decode(errors="replace") if isinstance(value, bytes | bytearray) else value
+
+
+class MySql(Portable):
+    """A connection to MySQL or MariaDB.
+
+    Attributes:
+        release, settings: as found by the last `check`.
+    """
+
+    # Not unix_timestamp(now(6)), which is ambiguous at the end of daylight saving time.
+    now = "(timestampdiff(microsecond, '1970-01-01', utc_timestamp(6)) / 1e6)"
+    for_update = "for update"
+    skip_locked = "for update skip locked"
+    on_conflict = "on duplicate key update"
+
+    release: Release
+    settings: Settings
+    _is_disconnected = False
+
+    @abstractmethod
+    async def _execute(self, statement: str) -> Sequence[Sequence[object]]:
+        """Return the rows of a statement, whatever class of cursor the user has configured."""
+
+    @abstractmethod
+    def _is_closed(self) -> bool:
+        """Return whether the driver knows the connection to be closed."""
+
+    @abstractmethod
+    async def _close(self) -> None:
+        """End the server's session, so that the user can still call close()."""
+
+    async def run(self, query: str, *values: str | float | None) -> Rows:
+        if self._is_disconnected or self._is_closed():
+            raise unusable("closed")
+        try:
+            rows = await self._execute(query % tuple(map(_literal, values)) if values else query)
+        except BaseException as error:
+            # After an interruption, the next statement could read the response to this one.
+            if not isinstance(error, Exception) or code_of(error) in codes.CONNECTION_LOST:
+                await self.disconnect()
+            raise
+        return [tuple(map(_as_text, row)) for row in rows]
+
+    async def attempt(self, failures: Collection[int], query: str, *values: str) -> Rows | None:
+        """Return the rows of a statement, or None if it fails with one of these codes."""
+        try:
+            return await self.run(query, *values)
+        except Exception as error:
+            if code_of(error) not in failures:
+                raise
+            return None
+
+    async def disconnect(self) -> None:
+        """Close a connection whose state is unknown. An ORM opens a new one at its next use."""
+        if self._is_disconnected:
+            return
+        self._is_disconnected = True
+        with suppress(Exception):
+            if self.wrapper is not None and not self.wrapper.closed:
+                await self.call(self.wrapper.invalidate)
+            elif self.django is not None:
+                hooks = self.django.run_on_commit  # they are due if the cluster has decided
+                self.django.close()
+                self.django.run_on_commit = hooks
+            else:
+                await self._close()
+
+    async def abandon(self) -> None:
+        """Disconnect from a part of a two-phase transaction, so that recovery can finish it."""
+        await self.disconnect()
+
+    async def _clean_up(self, statement: str) -> None:
+        """Execute a statement whose failure must neither be left behind nor hide another error."""
+        try:
+            await self.run(statement)
+        except Exception:  # noqa: BLE001
+            await self.disconnect()
+
+    async def check(self) -> None:
+        """Read the settings. Raise Misused, with advice, if the server is unsuitable."""
+        known = _checked.get(self.connection)
+        self.release = known or Release.parse((await self.run("select version()"))[0][0])
+        self.settings = Settings(*(await self.run(self.release.settings_query))[0])
+        self.settings.check()
+        if known is None:
+            await self._check_replication()
+            _checked[self.connection] = self.release
+
+    async def _check_replication(self) -> None:
+        # Not @@binlog_format, for which MySQL warns, and some drivers then raise.
+        found = await self.run("show session variables like 'binlog_format'")
+        if self.settings.log_bin and ("binlog_format", "STATEMENT") in found:
+            raise servers.statement_log()
+        sources = await self.attempt(codes.DENIED, "show replica status") or []
+        if any(source[_APPLIER_IS_RUNNING] == "Yes" for source in sources):
+            raise servers.replica()
+
+    async def in_transaction(self) -> bool:
+        """Ask the server. After `check`, the statement changes nothing."""
+        return await self.attempt([codes.IN_TRANSACTION], "set transaction read write") is None
+
+    async def check_idle(self) -> None:
+        """Do the same as `check`, and raise Misused if the connection has a transaction."""
+        await self.check()
+        if await self.in_transaction():
+            raise unusable("in-transaction")
+
+    async def check_for_recovery(self) -> None:
+        _checked.pop(self.connection, None)  # its connection lasts for months
+        await self.check_idle()
+
+    @asynccontextmanager
+    async def changed(self, **variables: int) -> AsyncIterator[None]:
+        """Change variables of `Settings` for the block."""
+        before = {name: getattr(self.settings, name) for name in variables}
+        names = [name for name in variables if variables[name] != before[name]]
+        if not names:
+            yield
+            return
+        await self.run("set " + ", ".join(f"{name} = {variables[name]}" for name in names))
+        try:
+            yield
+        finally:
+            await self._clean_up("set " + ", ".join(f"{name} = {before[name]}" for name in names))
+
+    def limited(self, seconds: float, *timeouts: str) -> AbstractAsyncContextManager[None]:
+        """Lower timeouts of the session for the block. The server counts whole seconds."""
+        return self.changed(
+            **{
+                name: math.ceil(min(max(seconds, 1), getattr(self.settings, name)))
+                for name in timeouts
+            }
+        )
+
+    def lock_waits_limited(self, seconds: float) -> AbstractAsyncContextManager[None]:
+        """Limit each wait of the block for a row or a table."""
+        return self.limited(seconds, "innodb_lock_wait_timeout", "lock_wait_timeout")
+
+    async def warn_of_kept_changes(self) -> None:
+        """Log if the last statement, a rollback, was incomplete."""
+        with suppress(Exception):
+            if any(row[1] == codes.NOT_ROLLED_BACK for row in await self.run("show warnings")):
+                log.warning(
+                    "a rollback in %s has left changes in a table without transactions, such as one"
+                    " of MyISAM: repair its rows, and convert it to InnoDB",
+                    self.settings.database,
+                )
+
+    @asynccontextmanager
+    async def _ending(self) -> AsyncIterator[None]:
+        """Commit after the block, or roll back if the block or the commit fails."""
+        try:
+            yield
+            await self.run(f"commit {_END}")
+        except BaseException:
+            await self._clean_up(f"rollback {_END}")
+            await self.warn_of_kept_changes()
+            raise
+
+    @asynccontextmanager
+    async def alone(self, *, writes: bool, level: str = "read committed") -> AsyncIterator[None]:
+        # This fails inside a transaction, which the next statement would commit.
+        await self.run(f"set transaction isolation level {level}")
+        async with self._ending():
+            await self.run("start transaction")
+            yield
+
+    @contextmanager
+    def explaining(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            code = code_of(error)
+            if code in codes.TIMEOUTS:
+                error.add_note(_BLOCKED)
+            if code == codes.NO_TABLE:
+                text = (
+                    f"{self.settings.database} lacks raftcoord's tables, and creating them would"
+                    " commit your transaction: call raftcoord.contrib.sql.setup(connection) first"
+                )
+                raise Misused(text, reason="setup") from error
+            if code in codes.DENIED:
+                text = (
+                    f"{error}: let an administrator call raftcoord.contrib.sql.setup() in"
+                    f" {self.settings.database}, and grant this user SELECT, INSERT, UPDATE and"
+                    " DELETE on each table whose name starts with raftcoord_"
+                )
+                raise Misused(text, reason="setup") from error
+            raise
+
+    def is_missing_table(self, error: BaseException) -> bool:
+        return code_of(error) == codes.NO_TABLE
+
+    def is_lost_savepoint(self, error: BaseException) -> bool:
+        return code_of(error) == codes.NO_SAVEPOINT
+
+    async def create_tables(self) -> None:
+        await self.check()
+        with self.explaining():
+            await self.create_missing(schema.TABLES)
+
+    async def create_missing(self, needed: Collection[str]) -> None:
+        """Create the tables if a needed one is missing. Raises Misused if that would commit."""
+        # Even CREATE TABLE IF NOT EXISTS commits, and needs the right to create.
+        missing = [name for name in needed if not await self._exists(name)]
+        if not missing:
+            return
+        if await self.in_transaction():
+            text = (
+                f"creating the table {missing[0]} would commit the connection's transaction: commit"
+                " it or roll it back, and then call setup()"
+            )
+            raise Misused(text, reason="in-transaction")
+        for name, statement in schema.TABLES.items():
+            if name in missing or not await self._exists(name):
+                await self.run(statement)
+
+    async def _exists(self, table: str) -> bool:
+        """Look for a table without beginning a transaction."""
+        return await self.attempt([codes.NO_TABLE], f"show create table {table}") is not None
+
+    async def join_transaction(self, autocommit_text: str) -> None:
+        await self.check()
+        if self.settings.autocommit and not await self.in_transaction():
+            raise Misused(autocommit_text, reason="autocommit")
+
+    async def abort_transaction(self) -> None:
+        await self.run(f"rollback {_END}")
+        await self.run("start transaction read only")
+
+    async def store_tokens(self, fences: Sequence[Fence]) -> None:
+        try:
+            await super().store_tokens(fences)
+        except Exception as error:
+            if code_of(error) != codes.RECORD_CHANGED:
+                raise
+            await self.abort()
+            raise old_snapshot() from error
+
+    @asynccontextmanager
+    async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:
+        await self.check_idle()
+        async with self.lock_waits_limited(math.inf if expires_in is None else expires_in):
+            yield
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        # Not BEGIN: after a deadlock, each later statement of the block would commit by itself.
+        async with self.changed(autocommit=0), self._ending():
+            with forbid_ending(self.wrapper):
+                yield
+
+    async def lock_step(self, barrier: Barrier, expires_in: float | None) -> Progress | None:
+        with self.explaining():
+            try:
+                return await super().lock_step(barrier, expires_in)
+            except Exception as error:
+                # Two duplicates deadlock if they wait for a first request that rolls back.
+                if code_of(error) not in (codes.DEADLOCK, codes.RECORD_CHANGED, codes.NO_TABLE):
+                    raise
+                is_missing = self.is_missing_table(error)
+            await self.run(f"rollback {_END}")
+            if is_missing:
+                await self.create_missing([self.steps_table])
+            return None
+
+    @asynccontextmanager
+    async def around_block(self) -> AsyncIterator[None]:
+        """Explain a timeout in the block, and an incomplete rollback after a refusal."""
+        try:
+            yield
+        except Discard:
+            await self.warn_of_kept_changes()
+            raise
+        except Exception as error:
+            if code_of(error) in codes.TIMEOUTS:
+                error.add_note(_BLOCKED)
+            raise

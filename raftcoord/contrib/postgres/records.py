@@ -1,0 +1,130 @@
+"""Recovery's operations on `raftcoord.queue` and `raftcoord.steps`.
+
+The queue has the outbox's sagas, and its messages with an order or options. These rows have a table
+of their own, because the recovery of version 0.1 would send every row of `raftcoord.outbox` at
+once, as a message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from datetime import timedelta
+from typing import Final
+
+from raftcoord.client import Client, Misused
+from raftcoord.contrib.postgres import relay, schema
+from raftcoord.contrib.postgres.databases import alone, has_table, make_ready, run_alone
+from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, Psycopg, replicated, run
+from raftcoord.contrib.postgres.parts import PostgresParts
+from raftcoord.contrib.postgres.schema import DURABLE
+from raftcoord.contrib.sql.operations.parts import Parts
+from raftcoord.contrib.sql.operations.records import CLAIM, MAX_BEHIND, First, Records, Sent
+
+_IS_BEHIND: Final = """exists (
+    select from raftcoord.queue other
+    where other.name = queue.name and other.place < queue.place)"""
+# As in `relay`, this commit makes the sender's commit durable.
+_CLAIM: Final = f"""
+update raftcoord.queue set due = now() + greatest(
+    %s::interval, case when {_IS_BEHIND} then least(now() - at, %s::interval) end)
+where key = any(array(
+    select key from raftcoord.queue where due <= to_timestamp(%s)
+    order by due limit %s for update skip locked))
+returning {_IS_BEHIND}, key, name, kind, arguments::text, transaction, error,
+    coalesce(date_part('epoch', now() - began), 0),
+    exists (
+        select from raftcoord.queue other
+        where other.name = queue.name and other.place > queue.place),
+    {DURABLE}
+"""
+_BEGIN: Final = f"""
+update raftcoord.queue set began = coalesce(began, now()) where key = %s
+returning date_part('epoch', now() - began), {DURABLE}
+"""
+_NOT_BEGUN: Final = "update raftcoord.queue set began = null where key = %s and transaction is null"
+_POSTPONE: Final = """
+update raftcoord.queue set due = now() + %s * interval '1 second', error = %s,
+    transaction = coalesce(transaction, %s), began = coalesce(began, case when %s then now() end)
+where key = %s
+"""
+_DELETE: Final = "delete from raftcoord.queue where key = %s"
+_WAKE_NEXT: Final = """
+update raftcoord.queue set due = at
+where key = (select key from raftcoord.queue where name = %s order by place limit 1)
+"""
+_OLD_STEPS: Final = "from raftcoord.steps where cluster = %s and at < now() - %s::interval"
+_EXPIRE_STEPS: Final = f"""
+with batch as (
+    select ctid as place, (transaction = any(%s)) = %s as is_pending {_OLD_STEPS}
+    order by at limit %s for update skip locked
+), renewed as (
+    update raftcoord.steps set at = now()
+    where ctid = any(array(select place from batch where is_pending))
+)
+delete from raftcoord.steps where ctid = any(array(select place from batch where not is_pending))
+"""
+
+
+class PostgresRecords(Records):
+    """The library's rows in a PostgreSQL database."""
+
+    queue_table = "raftcoord.queue"
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    def check(self) -> Parts | None:
+        try:
+            make_ready(self._connection, create=False)
+        except Misused as error:
+            if error.fields["reason"] in ("max_prepared_transactions", "setup"):
+                return None
+            raise
+        return PostgresParts(self._connection)
+
+    def maintain(self) -> None:
+        run_alone(self._connection, schema.REPAIR)
+
+    def relay(self, client: Client, *, rejected: bool = False) -> list[Sent]:
+        return relay.deliver(client, self._connection, rejected=rejected)
+
+    def start_delivery(self) -> float | None:
+        return relay.now_if_used(self._connection, "queue")
+
+    def claim(self, start: float) -> list[First] | None:
+        with replicated(self._connection), Psycopg(self._connection).explain_rights("queue"):
+            rows = run_alone(self._connection, _CLAIM, CLAIM, MAX_BEHIND, start, relay.BATCH)
+        return [First(*row[1:-1]) for row in rows if not row[0]] if rows else None
+
+    def mark_begun(self, key: str) -> float | None:
+        with replicated(self._connection):
+            rows = run_alone(self._connection, _BEGIN, key)
+        return rows[0][0] if rows else None
+
+    def unmark_begun(self, key: str) -> None:
+        run_alone(self._connection, _NOT_BEGUN, key)
+
+    def settle(self, rows: Sequence[First]) -> None:
+        with alone(self._connection):
+            for row in rows:
+                if row.is_done:
+                    run(self._connection, _DELETE, row.key)
+                    run(self._connection, _WAKE_NEXT, row.name)
+                else:
+                    values = row.pause, row.error, row.transaction, row.transaction is not None
+                    run(self._connection, _POSTPONE, *values, row.key)
+
+    def rejections(self) -> dict[str, str]:
+        return relay.rejections(self._connection)
+
+    def has_steps(self) -> bool:
+        return has_table(self._connection, "steps")
+
+    def old_steps(self, cluster: str, age: timedelta, limit: int) -> list[int]:
+        query = f"select transaction {_OLD_STEPS} order by at limit %s"
+        return [number for (number,) in run_alone(self._connection, query, cluster, age, limit)]
+
+    def expire_steps(
+        self, cluster: str, age: timedelta, limit: int, numbers: Collection[int], *, pending: bool
+    ) -> None:
+        run_alone(self._connection, _EXPIRE_STEPS, list(numbers), pending, cluster, age, limit)

@@ -1,0 +1,60 @@
+"""Fences, saga steps, an outbox and two-phase commit, for PostgreSQL, MySQL, MariaDB and SQLite.
+
+    with sql.transaction(client, {"orders-db": orders, "stock-db": stock}):
+        orders.cursor().execute("insert into orders values (42)")
+        stock.cursor().execute("update stock set pieces = pieces - 1")
+
+Each database prepares its part, the cluster decides, and each database commits or rolls back. If a
+client dies in between, `recover` finishes the prepared parts.
+
+`participant` and `step` apply the requests of a saga exactly once, in a web service and in a
+`Saga`. `send` and `saga` tie a message or a saga to a local commit. `fence` rejects the
+transactions of a former lock holder.
+
+This package has the course of each function, and no SQL of any one database. The packages
+`postgres`, `mysql` and `sqlite` beside it supply the operations.
+
+- `transactions`, `participants`, `steps`, `outbox`, `fences`, `recovery`, `tables`: the public
+  functions.
+- `databases`: chooses the database and the driver by the connection.
+- `operations`: what a database must supply.
+- `orms`: SQLAlchemy's and Django's connections, and their state in these transactions.
+- `delivery`: passes the outbox to the cluster.
+- `responses`: a step's HTTP response.
+- `identity`: the cluster id in the names of prepared parts.
+- `blocking`: runs the asynchronous course on a blocking connection.
+"""
+
+from raftcoord.contrib.sql.fences import async_fence, fence
+from raftcoord.contrib.sql.operations.parts import Damaged
+from raftcoord.contrib.sql.outbox import async_saga, async_send, saga, send
+from raftcoord.contrib.sql.participants import Participant, participant
+from raftcoord.contrib.sql.recovery import Part, recover
+from raftcoord.contrib.sql.responses import StepResponse
+from raftcoord.contrib.sql.steps import Step, async_step, step
+from raftcoord.contrib.sql.tables import async_setup, setup, setup_statements
+from raftcoord.contrib.sql.transactions import Begun, branch, transaction
+
+__all__ = [
+    "Begun",
+    "Damaged",
+    "Part",
+    "Participant",
+    "Step",
+    "StepResponse",
+    "async_fence",
+    "async_saga",
+    "async_send",
+    "async_setup",
+    "async_step",
+    "branch",
+    "fence",
+    "participant",
+    "recover",
+    "saga",
+    "send",
+    "setup",
+    "setup_statements",
+    "step",
+    "transaction",
+]

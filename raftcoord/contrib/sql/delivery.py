@@ -1,0 +1,142 @@
+"""Delivery of the outbox to the cluster.
+
+Only the first row of each order is passed on. It stays in the table until its transaction is
+finished, and its deletion makes the next row due. After a crash, a row is passed on again with the
+same key.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from typing import Any, Final
+from urllib.parse import quote
+
+from raftcoord.client import Client, extensions
+from raftcoord.contrib.sql.operations.records import First, Records, Sent
+from raftcoord.errors import (
+    BodyTooLarge,
+    Forbidden,
+    Forgotten,
+    Malformed,
+    OutcomeLost,
+    OutcomeUnknown,
+    RaftcoordError,
+    TransactionExists,
+    UnknownTransaction,
+    UpgradeUnfinished,
+)
+
+REJECTIONS: Final = (Malformed, Forbidden, BodyTooLarge, TransactionExists, UpgradeUnfinished)
+"""Errors that concern one row, and so do not end a delivery."""
+MAX_WAIT: Final = 5.0
+"""Seconds that a batch may wait for its transactions; less than `CLAIM`."""
+MAX_POLL: Final = 10.0
+"""Longest pause in seconds between two checks of an unfinished transaction."""
+RETRY: Final = 5.0
+"""Seconds until a rejected row is tried again."""
+
+_MAY_HAVE_RUN: Final = (
+    "the saga may have run and been forgotten since recovery last tried to begin it: if it did not"
+    " run, set began to null in {table}, otherwise delete the row"
+)
+
+
+def reason(error: RaftcoordError) -> str:
+    """Return the value of the column `error`, in ASCII, which fits every database."""
+    return error.detail.encode("ascii", "backslashreplace").decode()
+
+
+def deliver(client: Client, records: Records, wait: float) -> list[Sent]:
+    """Pass the rows that are due now to the cluster, and return those that it accepted.
+
+    Args:
+        wait: seconds to wait, in all, for new transactions that other rows are waiting for.
+    """
+    sent = records.relay(client)
+    start, deadline = records.start_delivery(), time.monotonic() + wait
+    while start is not None and (rows := records.claim(start)) is not None:
+        try:
+            sent += _advance(client, records, rows, deadline)
+        finally:
+            for row in rows:
+                row.pause = _pause_of(row)
+            records.settle(rows)
+    return sent
+
+
+def _advance(client: Client, records: Records, rows: list[First], deadline: float) -> list[Sent]:
+    """Submit the rows that have no transaction, and find those that are done."""
+    new = [row for row in rows if row.transaction is None]
+    for row in rows:
+        if row.transaction is not None:
+            _check(client, row, row.transaction, 0)
+    sent = [one for row in new if (one := _submit(client, records, row)) is not None]
+    # One receiver that is down must leave time for the later rows of the other orders.
+    until = time.monotonic() + min((deadline - time.monotonic()) / 2, MAX_WAIT)
+    for row in new:
+        if row.transaction is not None and row.has_next:
+            _check(client, row, row.transaction, max(until - time.monotonic(), 0))
+    return sent
+
+
+def _submit(client: Client, records: Records, row: First) -> Sent | None:
+    """Pass a row to the cluster. Return None if that rejects it, or another process was faster."""
+    request = json.loads(row.arguments)
+    try:
+        if row.kind == "message":
+            row.transaction = client.send(**request, key=row.key).id
+        elif row.kind == "saga":
+            row.transaction = _begin_once(client, records, row.key, request)
+        else:
+            raise Malformed(f"a newer version has added this {row.kind}: upgrade the recovery")
+    except REJECTIONS as error:
+        row.error = reason(error)
+    if row.transaction is None:
+        return None
+    row.error, row.age, row.is_done = None, 0, row.name is None
+    return row.key, row.transaction, ", ".join(request["urls"])
+
+
+def _begin_once(client: Client, records: Records, key: str, request: dict[str, Any]) -> int | None:
+    """Begin a saga and return its id, or None if its row is gone.
+
+    The key prevents a second run only for the saga's retention, so the row records the time of the
+    first attempt that may have succeeded.
+
+    Raises:
+        Malformed: that time is too long ago to tell whether the saga has run.
+    """
+    age = records.mark_begun(key)
+    if age is None:
+        return None
+    if age > request["retention"] / 2:
+        target = f"/v1/transactions?key={quote(key, safe='')}"
+        found = extensions.request(client, "GET", target).value
+        if not found["transactions"]:
+            raise Malformed(_MAY_HAVE_RUN.format(table=records.queue_table))
+        return int(found["transactions"][0]["id"])
+    try:
+        return client.saga(**request, key=key).id
+    except RaftcoordError as error:
+        if not age and not isinstance(error, OutcomeUnknown):
+            records.unmark_begun(key)
+        raise
+
+
+def _check(client: Client, row: First, transaction: int, wait: float) -> None:
+    """Mark a row as done if the cluster will send no further request for its transaction."""
+    row.error = None
+    try:
+        row.is_done = client.attach(transaction).wait(wait, until="finished") is not None
+    except (Forgotten, UnknownTransaction, OutcomeLost):
+        row.is_done = True
+    except Forbidden as error:  # it may be unfinished, so the later rows of its order must wait
+        row.error = reason(error)
+
+
+def _pause_of(row: First) -> float:
+    """Return the seconds until a row that is not done is due again."""
+    if row.transaction is not None:
+        return min(row.age / 4, MAX_POLL)
+    return RETRY if row.error else 0.0

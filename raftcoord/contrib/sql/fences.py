@@ -1,0 +1,113 @@
+"""Fencing of a database transaction with the token of a lock, an election or a ring.
+
+Comparing tokens only at the write loses updates: A reads and pauses, B reads, A writes, B writes,
+and the tokens of both writes are in order. So each transaction first stores its token, in one row
+per kind and name. That row's lock lasts until the transaction ends. A former holder's transaction
+therefore either ends before its successor's first read, or finds the higher token.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, get_args
+
+from raftcoord import arguments
+from raftcoord.client import Misused
+from raftcoord.client.locks.grants import BaseGrant
+from raftcoord.contrib.sql import databases
+from raftcoord.contrib.sql.blocking import complete
+from raftcoord.contrib.sql.operations.driver import Fence, FenceKind
+from raftcoord.errors import Malformed
+from raftcoord.server.handling import fields
+
+_MAX_TOKEN: Final = 2**63 - 1
+"""Highest value of SQL's `bigint`."""
+
+
+def fence(
+    connection: Any,
+    grant: BaseGrant | None = None,
+    *,
+    name: str | None = None,
+    token: int | None = None,
+    kind: FenceKind = "other",
+) -> None:
+    """Reject the connection's transaction if a later holder has used the database.
+
+    Call it first in every transaction, and commit even one that only reads: a rollback discards
+    the token. The call waits for open transactions that have fenced the same name. It never
+    contacts the cluster.
+
+    Example:
+        with client.lock("orders/42") as grant, connection.transaction():
+            sql.fence(connection, grant)
+
+    Delete a row of the table of fences only when no current or former holder of its name can still
+    use its token. `recover` deletes none.
+
+    Args:
+        connection: a blocking driver's, SQLAlchemy's or Django's connection, or a session.
+        grant: the grant of one or several exclusive locks, or the term of an election.
+        name: instead of `grant`, what `token` protects, such as a key of a ring.
+        token: a number that is greater for each new holder of `name`.
+        kind: `"lock"` or `"election"` to share the row of `name` with callers that pass a grant.
+
+    Raises:
+        GuardFailed: the database has seen a higher token. The transaction is aborted.
+        Misused: the lock is shared or a semaphore, or the connection has no transaction, tables or
+            rights. With the reason `snapshot`, a MySQL transaction has read before an earlier
+            holder's commit, and is aborted: roll it back, and retry it.
+        Malformed: an argument is invalid.
+        PostgreSQL's serialization failure: above read committed, another transaction with this
+            name has committed meanwhile. Retry the transaction.
+    """
+    fences = _parse(grant, name, token, kind)
+    complete(databases.blocking(connection, twin="async_fence").store_tokens(fences))
+
+
+async def async_fence(
+    connection: Any,
+    grant: BaseGrant | None = None,
+    *,
+    name: str | None = None,
+    token: int | None = None,
+    kind: FenceKind = "other",
+) -> None:
+    """Fence a transaction like `fence`, on an asynchronous connection.
+
+    Args:
+        connection: an asynchronous driver's or SQLAlchemy's connection, or an `AsyncSession`.
+        grant, name, token, kind: as for `fence`.
+    """
+    fences = _parse(grant, name, token, kind)
+    db = await databases.asynchronous(connection, twin="fence")
+    await db.store_tokens(fences)
+
+
+def _parse(grant: object, name: object, token: object, kind: FenceKind) -> list[Fence]:
+    """Return the fences of a call, sorted so that two calls cannot deadlock."""
+    if grant is None and name is not None:
+        if kind not in get_args(FenceKind):
+            allowed = ", ".join(get_args(FenceKind))
+            text = f"kind is {arguments.shown(kind)}; allowed: {allowed}"
+            raise Malformed(text, field="kind", allowed=allowed)
+        if not isinstance(token, int) or isinstance(token, bool):
+            text = f"token must be an int, not {arguments.shown(token)}"
+            raise arguments.WrongType(text, field="token", allowed="an int")
+        fields.number("token", token, 0, _MAX_TOKEN)
+        return [Fence(kind, fields.name("name", arguments.name("name", name)), token)]
+    allowed = "a grant (`with lock as grant`), a term, or name= and token="
+    if not isinstance(grant, BaseGrant):
+        text = f"a fence needs {allowed}, not {type(grant).__name__}"
+        raise arguments.WrongType(text, field="grant", allowed=allowed)
+    if (name, token, kind) != (None, None, "other"):
+        text = "a grant has its own name, token and kind: pass either the grant or those"
+        raise Malformed(text, field="grant", allowed=allowed)
+    spec = grant._hold.spec
+    if spec.sharing != ("exclusive", None, None):
+        text = (
+            f"{grant.name} is held as a shared lock or a semaphore, whose holders would reject each"
+            " other's tokens: fence with an exclusive lock"
+        )
+        raise Misused(text, reason="shared")
+    kind = "lock" if spec.kind == "locks" else "election"
+    return sorted(Fence(kind, *each) for each in grant.tokens.items())

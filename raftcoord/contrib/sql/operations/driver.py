@@ -1,0 +1,212 @@
+"""One connection, with the operations of fences, steps and senders.
+
+The operations are coroutines even for a blocking connection; see `raftcoord.contrib.sql.blocking`.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    nullcontext,
+)
+from importlib import import_module
+from typing import Any, ClassVar, Final, Literal, NamedTuple
+
+from raftcoord.client import Misused
+from raftcoord.contrib.sql.operations.parts import Parts
+from raftcoord.contrib.sql.operations.records import Records
+from raftcoord.errors import GuardFailed
+
+Rows = list[tuple[Any, ...]]
+FenceKind = Literal["lock", "election", "other"]
+
+_PROBLEMS: Final = {
+    "closed": "the connection is closed, or was lost during its last use: open a new one",
+    "read-only": "the connection is read-only: set read_only to False",
+    "pipeline": "the connection is in a pipeline, which delays errors: use it after the pipeline",
+    "in-transaction": (
+        "the connection has a transaction already: commit it, or roll it back. If a SQLAlchemy"
+        " hook begins it, pass the session itself, before its first use"
+    ),
+    "ended": (
+        "the database transaction was ended inside the block: by a commit, a rollback or a change"
+        " of the schema, or by an error that the block caught, such as a deadlock or a stale fence"
+    ),
+}
+FENCE_ALONE: Final = (
+    "autocommit would end the fence before the work: call it inside a transaction block"
+)
+MESSAGE_ALONE: Final = (
+    "autocommit would commit the message alone: send it inside a transaction block"
+)
+
+
+def unusable(reason: str) -> Misused:
+    """Return the error, with advice, for a connection in the wrong state."""
+    return Misused(_PROBLEMS[reason], reason=reason)
+
+
+class Discard(Exception):
+    """Signal that rolls back the work of a step's block, but keeps its barrier row."""
+
+
+class Fence(NamedTuple):
+    """One token to present."""
+
+    kind: FenceKind
+    name: str
+    token: int
+
+    def stale(self, highest: int, table: str) -> GuardFailed:
+        """Return the error for a database that has seen a higher token."""
+        text = (
+            f"token {self.token} of {self.name} is stale: the database has seen token {highest}."
+            " If this holder was overtaken, acquire again, and repeat the work from its first"
+            " read. If a new cluster began below the stored tokens, see cluster.first_token in the"
+            " runbook 'Start again after losing all data'. In tests, each cluster is new: put"
+            " `raftcoord_rising_tokens = true` in your pytest configuration, or pass first_token="
+            " to a MemoryCluster that you create. If such tests or `local chaos` have used a"
+            f" development database, empty its table {table}"
+        )
+        return GuardFailed(text, guard=self._asdict(), present={"token": highest})
+
+
+class Barrier(NamedTuple):
+    """The row of one participant in one transaction. `id` and `participant` are its key."""
+
+    id: str
+    participant: str
+    cluster: str
+    transaction: int
+
+
+class Progress(NamedTuple):
+    """The content of a barrier row.
+
+    Attributes:
+        result: JSON text.
+        unfinished: blocks that began but did not end, including the present one.
+    """
+
+    state: str
+    result: str
+    unfinished: int
+
+
+class Outgoing(NamedTuple):
+    """A new row of the outbox.
+
+    Attributes:
+        request: the arguments of `Client.send` or `Client.saga`, as JSON values.
+        order: the name of its order, in ASCII, or None.
+    """
+
+    key: str
+    kind: Literal["message", "saga"]
+    request: dict[str, Any]
+    order: str | None
+
+
+class Driver(ABC):
+    """One connection to a database.
+
+    Attributes:
+        connection: the driver's own connection object.
+        wrapper: the SQLAlchemy `Connection` that uses it, or None. It is the blocking one even for
+            an asynchronous driver.
+        django: Django's wrapper that uses it, or None.
+    """
+
+    is_async: ClassVar[bool] = False
+    steps_table: ClassVar[str]
+    """Name of the table of barrier rows, for messages."""
+
+    def __init__(self, connection: Any, wrapper: Any = None, django: Any = None) -> None:
+        self.connection = connection
+        self.wrapper = wrapper
+        self.django = django
+
+    async def call(self, function: Callable[[], object]) -> None:
+        """Call a function that uses SQLAlchemy's blocking interface."""
+        if self.is_async:
+            await import_module("sqlalchemy.util").greenlet_spawn(function)
+        else:
+            function()
+
+    async def begin_wrapper(self) -> None:
+        """Begin SQLAlchemy's transaction. Without one, its commit() would do nothing."""
+        if self.wrapper is not None and not self.wrapper.in_transaction():
+            await self.call(self.wrapper.begin)
+
+    async def discard_if_closed(self) -> None:
+        """Keep a closed connection out of SQLAlchemy's pool, if SQLAlchemy would not notice it."""
+        return
+
+    @abstractmethod
+    async def create_tables(self) -> None:
+        """Create the missing tables, and commit only if the connection was idle."""
+
+    @abstractmethod
+    async def store_tokens(self, fences: Sequence[Fence]) -> None:
+        """Lock the rows of the fences in the user's transaction, and store their tokens.
+
+        Afterwards, the transaction sees the commits of all earlier holders. If a token is stale,
+        abort the transaction, and raise `Fence.stale`.
+        """
+
+    @abstractmethod
+    async def add(self, row: Outgoing) -> None:
+        """Insert a row in the user's transaction, and lock its order until that ends."""
+
+    @abstractmethod
+    def stepping(self, expires_in: float | None) -> AbstractAsyncContextManager[None]:
+        """Enclose all attempts of a step. Raise Misused unless the connection is idle and suitable.
+
+        Args:
+            expires_in: seconds until the transaction's timeout, or None if none applies.
+        """
+
+    def replicated(self) -> AbstractContextManager[None]:
+        """Enclose a transaction, and raise if its commit stopped waiting for a standby."""
+        return nullcontext()
+
+    def after_commit(self) -> None:
+        """End the check of `replicated` early, because Django's hooks use the connection next."""
+        return
+
+    @abstractmethod
+    def transaction(self) -> AbstractAsyncContextManager[object]:
+        """Return a step's transaction. It is not used with Django, whose `atomic` replaces it."""
+
+    @abstractmethod
+    async def lock_step(self, barrier: Barrier, expires_in: float | None) -> Progress | None:
+        """Insert or lock a barrier row, and count the block. None asks for a new transaction."""
+
+    @asynccontextmanager
+    async def around_block(self) -> AsyncIterator[None]:
+        """Enclose the `savepoint` of the user's block, or Django's."""
+        yield
+
+    @abstractmethod
+    def savepoint(self) -> AbstractAsyncContextManager[object]:
+        """Enclose the user's block, and undo its work if it raises `Discard`."""
+
+    def is_lost_savepoint(self, error: BaseException) -> bool:
+        """Return whether an error only says that the transaction had ended before a savepoint."""
+        return False
+
+    @abstractmethod
+    async def record_step(self, barrier: Barrier, state: str, result: str) -> None:
+        """Store a step's outcome. Raise if the transaction that locked its row has ended."""
+
+    @abstractmethod
+    def parts(self) -> Parts:
+        """Return the operations of two-phase commit. Raise if this connection has none."""
+
+    @abstractmethod
+    def records(self) -> Records:
+        """Return the operations of recovery. Raise if this connection has none."""

@@ -1,0 +1,117 @@
+"""Recovery's operations on the outbox and on old steps, which need a blocking connection."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import ClassVar, Final
+
+from raftcoord.client import Client
+from raftcoord.contrib.sql.operations.parts import Parts
+
+BATCH: Final = 100
+"""Rows of the outbox that are claimed at once."""
+CLAIM: Final = timedelta(seconds=10)
+"""Time for which other processes skip a batch. A row lock would outlast a frozen process."""
+MAX_BEHIND: Final = timedelta(minutes=5)
+"""Longest pause between two checks of a row behind another, which an operator may have deleted."""
+
+Sent = tuple[str, int, str]
+"""A message's key, its transaction id, and its receivers."""
+
+
+@dataclass
+class First:
+    """A claimed row that no other row of its order precedes.
+
+    Attributes:
+        name: its order; None if it has none.
+        age: seconds since it was passed to the cluster.
+        has_next: another row waits for it.
+        is_done: the row can be deleted.
+        pause: otherwise, the seconds until it is due again.
+    """
+
+    key: str
+    name: str | None
+    kind: str
+    arguments: str
+    transaction: int | None
+    error: str | None
+    age: float
+    has_next: bool
+    is_done: bool = False
+    pause: float = 0.0
+
+
+class Records(ABC):
+    """The library's rows in one database. Each operation is a transaction of its own.
+
+    A missing table counts as an empty one.
+    """
+
+    queue_table: ClassVar[str]
+    """Name of the table of sagas and ordered messages, for messages."""
+
+    @abstractmethod
+    def check(self) -> Parts | None:
+        """Raise Misused unless recovery can run. Return None if no part can have been prepared."""
+
+    @abstractmethod
+    def maintain(self) -> None:
+        """Do the upkeep that only this kind of database needs."""
+
+    def relay(self, client: Client, *, rejected: bool = False) -> list[Sent]:
+        """Deliver the plain messages, if this kind of database has a separate table for them.
+
+        Args:
+            rejected: retry the rejected ones instead.
+        """
+        return []
+
+    @abstractmethod
+    def start_delivery(self) -> float | None:
+        """Return the database's time in seconds, or None if no row can be due."""
+
+    @abstractmethod
+    def claim(self, start: float) -> list[First] | None:
+        """Claim a batch of the rows that were due at `start`. Return None if there is none.
+
+        The commit is durable, and with it the senders' commits, which can be visible earlier.
+        """
+
+    @abstractmethod
+    def mark_begun(self, key: str) -> float | None:
+        """Durably record a saga's first attempt. Return its age, or None if the row is gone."""
+
+    @abstractmethod
+    def unmark_begun(self, key: str) -> None:
+        """Undo `mark_begun`, unless the row has a transaction."""
+
+    @abstractmethod
+    def settle(self, rows: Sequence[First]) -> None:
+        """Delete the rows that are done and make their successors due. Postpone the others."""
+
+    @abstractmethod
+    def rejections(self) -> dict[str, str]:
+        """Return the reasons for the oldest `BATCH` rejected rows of each table, by key."""
+
+    @abstractmethod
+    def has_steps(self) -> bool:
+        """Return whether there is a table of barrier rows that this session may clean up."""
+
+    @abstractmethod
+    def old_steps(self, cluster: str, age: timedelta, limit: int) -> list[int]:
+        """Return the transactions of the oldest barrier rows that have at least this age."""
+
+    @abstractmethod
+    def expire_steps(
+        self, cluster: str, age: timedelta, limit: int, numbers: Collection[int], *, pending: bool
+    ) -> None:
+        """Of the rows of `old_steps`, renew those of pending transactions, and delete the others.
+
+        Args:
+            pending: whether `numbers` are the pending transactions, or the ended ones.
+        """

@@ -1,0 +1,33 @@
+"""sqlite3 and aiosqlite."""
+
+import sqlite3
+from collections.abc import Callable
+from typing import TypeVar
+
+from raftcoord.contrib.sql.operations.driver import unusable
+from raftcoord.contrib.sqlite.sessions import Sqlite
+
+T = TypeVar("T")
+
+
+class Sqlite3(Sqlite):
+    """A `sqlite3.Connection`."""
+
+    async def _use(self, function: Callable[[sqlite3.Connection], T]) -> T:
+        return function(self.connection)
+
+
+class Aiosqlite(Sqlite):
+    """An aiosqlite connection.
+
+    A cancelled call still runs in its thread, before the calls that clean up.
+    """
+
+    is_async = True
+
+    async def _use(self, function: Callable[[sqlite3.Connection], T]) -> T:
+        # Its public interface lacks `autocommit`, and before version 0.22 the authorizer.
+        if self.connection._connection is None or not self.connection._running:
+            raise unusable("closed")
+        result: T = await self.connection._execute(function, self.connection._connection)
+        return result

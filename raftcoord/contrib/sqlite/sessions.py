@@ -1,0 +1,266 @@
+"""Transactions on a connection to SQLite, for any driver.
+
+One lock covers the whole database. A transaction that has read cannot wait for it, whatever the
+connection's `timeout`, so the library's first statement is always BEGIN IMMEDIATE or a write.
+
+Python has three modes. By default, it begins a transaction before a write. In autocommit mode it
+never does, and with `autocommit=False` one is always open. What commit() does depends on the mode,
+so the library ends its transactions in SQL.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from abc import abstractmethod
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from typing import Final, TypeVar
+
+from raftcoord.client import Misused
+from raftcoord.contrib.sql.operations.driver import Barrier, Progress, Rows, unusable
+from raftcoord.contrib.sql.operations.parts import Parts
+from raftcoord.contrib.sql.operations.portable import Portable
+from raftcoord.contrib.sql.operations.portable_records import PortableRecords
+from raftcoord.contrib.sql.operations.records import Records
+from raftcoord.contrib.sql.orms.wrappers import forbid_ending
+from raftcoord.contrib.sqlite import schema
+
+T = TypeVar("T")
+
+_OLDEST: Final = (3, 24)
+"""The first version with upserts."""
+_FULL: Final = 2
+"""Lowest value of `PRAGMA synchronous` at which a commit survives a power cut in every mode."""
+_WRITES: Final = (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE)
+_LOCKED: Final = (
+    "SQLite has one writer at a time. Another transaction outlasted this connection's timeout, or"
+    " this transaction has read before, and cannot wait: roll it back and retry, and call fence()"
+    " first or begin with BEGIN IMMEDIATE"
+)
+
+
+def _execute(connection: sqlite3.Connection, query: str, *values: object) -> Rows:
+    with closing(sqlite3.Cursor(connection)) as cursor:  # without the connection's row_factory
+        rows = cursor.execute(query.replace("%s", "?"), values).fetchall()
+    # The connection's text_factory may be bytes.
+    return [tuple(v.decode() if isinstance(v, bytes) else v for v in row) for row in rows]
+
+
+def _is_always_open(connection: sqlite3.Connection) -> bool:
+    return getattr(connection, "autocommit", None) is False
+
+
+def _is_idle(connection: sqlite3.Connection) -> bool:
+    """Return whether the connection has no transaction, or only the unused one of its mode."""
+    if not connection.in_transaction or not _is_always_open(connection):
+        return not connection.in_transaction
+    # Python does not offer sqlite3_txn_state(). In every journal mode, a checkpoint fails once the
+    # connection's own transaction has read or written.
+    try:
+        _execute(connection, "pragma wal_checkpoint(passive)")
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode != sqlite3.SQLITE_LOCKED:
+            raise
+        return False
+    return True
+
+
+def _is_in_autocommit(connection: sqlite3.Connection) -> bool:
+    mode = getattr(connection, "autocommit", None)
+    return mode if isinstance(mode, bool) else connection.isolation_level is None
+
+
+def _begin(connection: sqlite3.Connection) -> None:
+    """Take the write lock, unless Django or a SQLAlchemy hook has begun the transaction."""
+    if not connection.in_transaction:
+        _execute(connection, "begin immediate")
+
+
+def _end(connection: sqlite3.Connection, verb: str) -> None:
+    if connection.in_transaction:
+        _execute(connection, verb)
+
+
+def _check(connection: sqlite3.Connection) -> None:
+    """Raise Misused, with advice, if the database cannot roll back."""
+    if sqlite3.sqlite_version_info < _OLDEST:
+        text = f"Python uses SQLite {sqlite3.sqlite_version}: use 3.24 or later"
+        raise Misused(text, reason="version")
+    try:
+        _ = connection.in_transaction
+    except sqlite3.ProgrammingError:
+        raise unusable("closed") from None
+    if _execute(connection, "pragma journal_mode") == [("off",)]:
+        text = "with PRAGMA journal_mode = OFF, SQLite cannot roll back: use WAL or DELETE"
+        raise Misused(text, reason="durability")
+
+
+class Sqlite(Portable):
+    """A connection to SQLite. Each feature creates the tables in the caller's transaction."""
+
+    now = "((julianday('now') - 2440587.5) * 86400)"
+    for_update = skip_locked = ""
+    on_conflict = "on conflict ({key}) do update set"
+
+    @abstractmethod
+    async def _use(self, function: Callable[[sqlite3.Connection], T]) -> T:
+        """Call a function with the `sqlite3` connection, in that connection's thread."""
+
+    async def run(self, query: str, *values: str | float | None) -> Rows:
+        return await self._use(lambda connection: _execute(connection, query, *values))
+
+    async def insert(self, query: str, *values: str | float | None) -> None:
+        try:
+            await self.run(query, *values)
+        except sqlite3.OperationalError as error:
+            if not self.is_missing_table(error):
+                raise
+        else:
+            return
+        await self._create()
+        await self.run(query, *values)
+
+    async def _create(self) -> None:
+        for statement in schema.STATEMENTS:
+            await self.run(statement)
+
+    async def create_tables(self) -> None:
+        await self._use(_check)
+        with self.explaining():
+            if not await self._use(_is_idle):
+                await self._create()
+                return
+            async with self.alone(writes=True):
+                await self._create()
+
+    @contextmanager
+    def explaining(self) -> Iterator[None]:
+        try:
+            yield
+        except sqlite3.OperationalError as error:
+            primary = getattr(error, "sqlite_errorcode", 0) & 0xFF
+            if primary == sqlite3.SQLITE_READONLY:
+                text = f"{error}: open it for writing, with rights on its file and folder"
+                raise Misused(text, reason="read-only") from error
+            if primary == sqlite3.SQLITE_BUSY:
+                error.add_note(_LOCKED)
+            raise
+
+    def is_missing_table(self, error: BaseException) -> bool:
+        return "no such table" in str(error)
+
+    def is_lost_savepoint(self, error: BaseException) -> bool:
+        return "no such savepoint" in str(error)
+
+    async def join_transaction(self, autocommit_text: str) -> None:
+        await self._use(_check)
+        if await self._use(lambda each: not each.in_transaction and _is_in_autocommit(each)):
+            raise Misused(autocommit_text, reason="autocommit")
+        await self._use(_begin)
+
+    async def abort_transaction(self) -> None:
+        await self.run("rollback")
+        await self.run("begin")
+
+    async def check_for_recovery(self) -> None:
+        await self._use(_check)
+        if not await self._use(_is_idle):
+            raise unusable("in-transaction")
+
+    @asynccontextmanager
+    async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:
+        """Leave the block without a transaction, and make its commits durable."""
+        await self.check_for_recovery()
+        await self._use(lambda connection: _end(connection, "commit"))
+        level = _FULL
+        try:
+            ((level,),) = await self.run("pragma synchronous")
+            if level < _FULL:
+                await self.run(f"pragma synchronous = {_FULL}")
+            yield
+        finally:
+            with suppress(sqlite3.ProgrammingError, Misused):  # the connection is closed
+                await self._use(lambda connection: _restore(connection, level))
+
+    @asynccontextmanager
+    async def alone(self, *, writes: bool) -> AsyncIterator[None]:
+        async with self.stepping(None):
+            await self.run("begin immediate" if writes else "begin")
+            yield
+            await self.run("commit")
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        """Commit after the block. `lock_step` begins, and `stepping` rolls back."""
+        with forbid_ending(self.wrapper):
+            yield
+        with self.explaining():
+            await self.run("commit")
+
+    async def lock_step(self, barrier: Barrier, expires_in: float | None) -> Progress | None:
+        with self.explaining():
+            await self._use(_begin)
+            progress = await super().lock_step(barrier, expires_in)
+        if await self._use(_is_in_autocommit):
+            # If SQLite rolls back by itself, `around_block` must reject the later writes. It only
+            # sees statements that are compiled, and a rollback of the schema has all compiled anew.
+            await self.run("create temp view raftcoord_step as select 1")
+            await self.run("drop view temp.raftcoord_step")
+        return progress
+
+    @asynccontextmanager
+    async def around_block(self) -> AsyncIterator[None]:
+        """Reject a commit or a rollback in the block, such as that of `with connection`."""
+        denied = []
+
+        def guard(connection: sqlite3.Connection) -> None:
+            def authorize(action: int, *_: object) -> int:
+                is_alone = action in _WRITES and not connection.in_transaction
+                if action == sqlite3.SQLITE_TRANSACTION or is_alone:
+                    denied.append(connection.in_transaction)
+                    return sqlite3.SQLITE_DENY
+                return sqlite3.SQLITE_OK
+
+            connection.set_authorizer(authorize)
+
+        try:
+            await self._use(guard)
+            yield
+        except Exception as error:
+            if denied:
+                raise _denied(was_open=denied[0]) from error
+            raise
+        finally:
+            with suppress(sqlite3.ProgrammingError, Misused):  # the connection is closed
+                await self._use(lambda connection: connection.set_authorizer(None))
+        if denied:
+            raise _denied(was_open=denied[0])
+
+    def parts(self) -> Parts:
+        text = (
+            "SQLite cannot prepare a transaction, so it cannot take part in transaction() or"
+            " branch(): use a saga with step(), or send()"
+        )
+        raise Misused(text, reason="cannot-prepare")
+
+    def records(self) -> Records:
+        return PortableRecords(self)
+
+
+def _restore(connection: sqlite3.Connection, synchronous: int) -> None:
+    """Roll back what is open, and return the connection to its state before `stepping`."""
+    _end(connection, "rollback")
+    if synchronous < _FULL:
+        _execute(connection, f"pragma synchronous = {synchronous}")
+    if _is_always_open(connection):
+        _execute(connection, "begin")
+
+
+def _denied(*, was_open: bool) -> Misused:
+    if not was_open:
+        return unusable("ended")
+    text = (
+        "a step ends its own transaction: do not use commit(), rollback(), executescript() or"
+        " `with connection` in its block"
+    )
+    return Misused(text, reason="ended")
