@@ -1,0 +1,49 @@
+"""Empty databases of each kind, on one server per kind and process.
+
+A test with the fixture `database` runs on all four kinds. `databases.on` and `databases.through`
+select some.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.contrib import mysql_server, servers
+from tests.contrib.sql.databases import KINDS, Database, MySql, Postgres, Sqlite
+
+
+@pytest.fixture(scope="session")
+def server_of() -> Iterator[Callable[[str], Any]]:
+    """Provide a function that returns the shared server of a kind. Restore what you change."""
+    with ExitStack() as started:
+
+        @cache
+        def server(kind: str) -> Any:
+            made = servers.Server() if kind == "postgres" else mysql_server.Server(kind)
+            return started.enter_context(closing(made))
+
+        yield server
+
+
+@pytest.fixture
+def new_database(server_of: Callable[[str], Any], tmp_path: Path) -> Iterator[Callable[..., Any]]:
+    """Provide a function that creates a database of a kind, by default on the shared server."""
+    with ExitStack() as created:
+
+        def create(kind: str, server: Any = None) -> Database:
+            if kind == "sqlite":
+                return created.enter_context(closing(Sqlite(tmp_path)))
+            made = (Postgres if kind == "postgres" else MySql)(server or server_of(kind))
+            return created.enter_context(closing(made))
+
+        yield create
+
+
+@pytest.fixture(params=KINDS)
+def database(request: pytest.FixtureRequest, new_database: Callable[..., Any]) -> Database:
+    """Provide an empty database, without the library's tables."""
+    return new_database(request.param)
