@@ -27,7 +27,7 @@ from raftcoord.cli.common import (
     warn,
     with_client,
 )
-from raftcoord.cli.postgres import recover
+from raftcoord.cli.databases.recover import recover
 from raftcoord.cli.prefixes import narrow, readable_entries, readable_prefixes
 from raftcoord.client import Client
 from raftcoord.client.extensions import request, request_in_background, run_in_background

@@ -45,7 +45,8 @@ from sqlalchemy import NullPool, create_engine, text
 from sqlalchemy.orm import Session
 
 from raftcoord.cli import main as cli
-from raftcoord.cli import postgres as command
+from raftcoord.cli.databases import postgres as cli_postgres
+from raftcoord.cli.databases import recover as command
 from raftcoord.client import Client, Message
 from raftcoord.contrib import postgres
 from raftcoord.contrib.postgres import databases
@@ -280,7 +281,7 @@ def test_recovery_skips_locked_messages(
 def test_the_recovery_service_gives_up_a_silent_connection(
     raftcoord_cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(command.TIMEOUTS, "connect_timeout", 2)  # psycopg's minimum
+    monkeypatch.setitem(cli_postgres.TIMEOUTS, "connect_timeout", 2)  # psycopg's minimum
     monkeypatch.setattr(command, "warn", sys.exit)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         dsn = f"host=127.0.0.1 port={silent.getsockname()[1]}"

@@ -1,0 +1,10 @@
+"""`raftcoord tx recover`, and its connections to the user's databases.
+
+- `recover`: the command.
+- `urls`: splits the value of `--dsn`.
+- `base`: what the command needs of a database.
+- `postgres`, `mysql`, `sqlite`: one database each. Only these import a driver.
+
+No message may show a password. Drivers never print the password that they were given, but they do
+print hosts, names and unknown options, and in a malformed `--dsn` those can be parts of a password.
+"""

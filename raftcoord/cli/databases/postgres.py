@@ -1,0 +1,82 @@
+"""Connects to PostgreSQL, given a URL or a libpq connection string."""
+
+from __future__ import annotations
+
+import re
+from contextlib import AbstractContextManager
+from typing import Any, Final
+from urllib.parse import quote
+
+import psycopg
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from raftcoord.cli.databases import urls
+from raftcoord.cli.databases.base import CannotConnect, Database
+
+TIMEOUTS = {
+    "connect_timeout": 10,
+    "keepalives_idle": 10,
+    "keepalives_interval": 5,
+    "tcp_user_timeout": 30_000,
+}
+"""libpq defaults for --follow. Without them, TCP takes up to two hours to detect a dead host."""
+_ADVICE: Final = (
+    f"Use postgresql://user:password@host:port/database ({urls.ENCODING_ADVICE}), or libpq's"
+    " form: host=db password='with spaces'"
+)
+_UNKNOWN_OPTION: Final = re.compile(r'invalid (?:connection option|URI query parameter:) "(\w+)"')
+_ASYNCPG_SSL: Final = re.compile(r"(?<=[?&])ssl=(?=disable|allow|prefer|require|verify-)")
+
+
+class Postgres(Database):
+    """A PostgreSQL database. libpq checks the settings, at each attempt to connect.
+
+    Args:
+        dsn: a URL, or libpq's `keyword=value` settings.
+        follow: whether the connection is kept for long.
+    """
+
+    error = psycopg.Error
+
+    def __init__(self, dsn: str, *, follow: bool) -> None:
+        self._defaults = TIMEOUTS if follow else {}
+        self._dsn = dsn
+        self._is_ambiguous = False
+        scheme, rest = urls.split_scheme(dsn)
+        if scheme is None:
+            return
+        if url := urls.parse(rest):
+            keywords = [each.keyword.decode() for each in psycopg.pq.Conninfo.get_defaults()]
+            self._is_ambiguous = url.is_ambiguous(keywords)
+            credentials = f"{quote(url.user, safe='')}:{quote(url.password, safe='')}"
+            rest = f"{credentials}@{_ASYNCPG_SSL.sub('sslmode=', url.address)}"
+        else:  # libpq accepts more, such as a slash in the database's name
+            self._is_ambiguous = True
+        self._dsn = f"postgresql://{rest}"
+
+    def connect(self) -> AbstractContextManager[Any]:
+        """Open a connection. Raises CannotConnect, also for invalid settings."""
+        try:
+            settings = conninfo_to_dict(self._dsn)
+        except (psycopg.Error, UnicodeError) as error:
+            raise CannotConnect(self._syntax_error(str(error))) from None
+        try:
+            return psycopg.connect(make_conninfo("", **self._defaults | settings))
+        except (psycopg.Error, UnicodeError) as error:  # the latter for an invalid host name
+            public = (str(value) for name, value in settings.items() if "password" not in name)
+            if self._is_ambiguous or any(map(urls.has_secret, public)):
+                text = "cannot connect, and the reason might quote a part of the password"
+                raise CannotConnect(f"{text}. {_ADVICE}") from None
+            raise CannotConnect(str(error)) from None
+
+    def _syntax_error(self, message: str) -> str:
+        """Return libpq's message up to its first quotation, which may be any part of the input."""
+        if (unknown := _UNKNOWN_OPTION.match(message)) and not self._is_ambiguous:
+            # An option after the password may be its rest, as in `password=a b=c`.
+            before = self._dsn.rpartition(unknown[1])[0]
+            if not re.search(r"password\s*=", before):
+                return unknown[0]
+        message = message.replace('missing "=" after', "missing = after a word")
+        message = message.replace('separator "="', "separator =")
+        reason = re.split("[\"']", message)[0].strip(" :\n") or "invalid percent-encoding"
+        return f"--dsn is malformed: {reason}. {_ADVICE}"

@@ -1,0 +1,155 @@
+"""`raftcoord tx recover`: finish prepared parts and deliver the outbox of a database."""
+
+from __future__ import annotations
+
+import re
+import sys
+import time
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, NoReturn
+
+import click
+
+from raftcoord.cli.common import AS_JSON, duration, getter, show, warn, with_client
+from raftcoord.cli.databases import urls
+from raftcoord.cli.databases.base import CannotConnect, Database, invalid
+from raftcoord.client import Client
+from raftcoord.errors import RaftcoordError
+
+if TYPE_CHECKING:
+    from raftcoord.contrib.sql import Part
+
+NEEDS_HELP = 1
+NO_DATABASE = 69
+NO_PACKAGE = 64
+FOLLOW_EVERY = 5.0
+RECONNECT = 1.0
+POLL = 0.1
+"""Seconds between reads of the outbox. A sender that executes NOTIFY cannot be prepared."""
+SCHEMES = "postgresql://, mysql://, mariadb://, sqlite:///, or a libpq connection string"
+_WITHOUT_SLASHES = re.compile(r"\s*(postgres|mysql|mariadb|sqlite)[\w+]*:", re.IGNORECASE)
+
+
+def _reject_extra_arguments(context: click.Context) -> None:
+    """Raise a usage error like click's, which would quote the `password=` of an unquoted --dsn."""
+    if context.args:
+        raise click.UsageError("Got unexpected extra arguments. Put --dsn in quotes.", context)
+
+
+@click.command(context_settings={"allow_extra_args": True})
+@click.option(
+    "--dsn",
+    required=True,
+    help="Database URL (postgresql://, mysql://, mariadb://, sqlite:///) or libpq connection"
+    " string.",
+)
+@click.option("--every", type=duration(low=0.1), help="Repeat with this pause between runs.")
+@click.option(
+    "--follow",
+    is_flag=True,
+    help="Run as a service: deliver messages at once, and recover every 5 seconds or --every.",
+)
+@click.option(
+    "--prefix", default="", help="Prefix of this identity's rule for transactions, if it has one."
+)
+@AS_JSON
+@with_client
+def recover(
+    client: Client, dsn: str, every: float | None, follow: bool, prefix: str, as_json: bool
+) -> None:
+    """Finish prepared parts and deliver the outbox of a database.
+
+    The database is PostgreSQL, MySQL, MariaDB or SQLite. To keep a password off the command line,
+    set PGPASSWORD or MYSQL_PWD, or end a MySQL URL with ?read_default_file=PATH.
+
+    Exit status 1 if a part or a message needs an operator.
+    """
+    _reject_extra_arguments(click.get_current_context())
+    database = database_of(dsn, follow=follow)
+    from raftcoord.contrib import sql
+
+    pause = RECONNECT if follow else every
+    follow_every = (every or FOLLOW_EVERY) if follow else None
+    while True:
+        try:
+            for found in _runs(client, database, prefix, follow_every):
+                if found or pause is None:
+                    records = [part._asdict() for part in found]
+                    show(records, as_json, {name: getter(name) for name in sql.Part._fields})
+        except (database.error, CannotConnect, RaftcoordError) as error:
+            if pause is None and isinstance(error, RaftcoordError):
+                raise
+            text = database.describe(error) if isinstance(error, database.error) else str(error)
+            message = " ".join(text.split())
+            if pause is None:
+                _exit(f"recovery failed: {message}", NO_DATABASE)
+            warn(message)
+        if pause is None:
+            sys.exit(NEEDS_HELP if any(part.needs_help for part in found) else 0)
+        time.sleep(pause)
+
+
+def database_of(dsn: str, *, follow: bool = False) -> Database:
+    """Return the database that `--dsn` names, and import only its driver. Raises Malformed."""
+    try:
+        dsn.encode()
+    except UnicodeEncodeError:  # `with_client` would quote the value
+        raise invalid("is not valid UTF-8", "UTF-8") from None
+    match urls.split_scheme(dsn):
+        case None, _ if found := _WITHOUT_SLASHES.match(dsn):
+            raise invalid(f"needs // after {found[0].strip()}", SCHEMES)
+        case None | "postgresql" | "postgres", _:
+            try:
+                from raftcoord.cli.databases.postgres import Postgres
+            except ImportError:
+                _exit("this needs psycopg: pip install 'psycopg[binary]'", NO_PACKAGE)
+            return Postgres(dsn, follow=follow)
+        case "mysql" | "mariadb", rest:
+            try:
+                from raftcoord.cli.databases.mysql import MySQL
+            except ImportError:
+                _exit("this needs PyMySQL: pip install 'PyMySQL[rsa]'", NO_PACKAGE)
+            return MySQL(rest)
+        case "sqlite", rest:
+            try:
+                from raftcoord.cli.databases.sqlite import SQLite
+            except ImportError:
+                _exit("this needs a Python that was built with the module sqlite3", NO_PACKAGE)
+            return SQLite(rest)
+        case scheme, _:
+            raise invalid(f"has the unknown scheme {scheme}", SCHEMES)
+
+
+def _runs(
+    client: Client, database: Database, prefix: str, follow_every: float | None
+) -> Iterator[list[Part]]:
+    """Connect, and yield the new results of each recovery. Without `follow_every`, run once."""
+    from raftcoord.contrib import sql
+    from raftcoord.contrib.sql import recovery
+
+    options = {} if follow_every is None else {"wait": POLL}  # a slow receiver must delay no others
+    with database.connect() as connection:
+        reported: set[Part] = set()
+        while True:
+            found = sql.recover(client, connection, prefix=prefix, **options)
+            news = [part for part in found if part not in reported]
+            reported, reasons = set(found), recovery.rejections(connection)
+            for part in news:
+                if part.gid in reasons:
+                    warn(f"{part.gid} is rejected: {reasons[part.gid]}")
+            yield news
+            if follow_every is None:
+                return
+            end = time.monotonic() + follow_every
+            while time.monotonic() < end:
+                if database.is_replaced():
+                    return
+                if sent := recovery.deliver(client, connection, POLL):
+                    yield sent
+                else:
+                    time.sleep(POLL)
+
+
+def _exit(message: str, status: int) -> NoReturn:
+    warn(message)
+    sys.exit(status)
