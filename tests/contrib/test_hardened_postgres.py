@@ -13,10 +13,11 @@ from unittest.mock import Mock, patch
 import psycopg
 import pytest
 
-from raftcoord.client import Client
+from raftcoord.client import Client, Message
 from raftcoord.contrib import postgres
 from raftcoord.contrib.postgres import copies
 from raftcoord.contrib.sql import transactions
+from raftcoord.errors import GuardFailed
 from raftcoord.testing import MemoryCluster
 from tests.contrib.helpers import run_released
 from tests.contrib.servers import Server
@@ -196,3 +197,36 @@ def test_two_phase_commit_works_without_plpgsql(
             db.execute("insert into orders values (1)")
     assert value(db, "select count(*) from orders") == 2
     assert len(db.execute(ARRIVALS).fetchall()) == 1
+
+
+def test_steps_fences_the_outbox_and_recovery_work_without_plpgsql(
+    without_plpgsql: Connection, raftcoord_cluster: MemoryCluster, raftcoord_client: Client
+) -> None:
+    db, client = without_plpgsql, raftcoord_client
+    raftcoord_cluster.enable_callbacks()
+    with postgres.step(db, Message("test", 1, "stock")) as step:
+        assert step.do
+    with db.transaction():
+        postgres.fence(db, name="orders", token=2)
+        postgres.send(db, {"mail": f"http://{raftcoord_cluster.address}/"})
+        postgres.saga(db, {"approval": None})
+    with db.transaction():
+        db.execute("insert into orders values (1)")
+        with pytest.raises(GuardFailed):
+            postgres.fence(db, name="orders", token=1)
+    assert value(db, "select count(*) from orders") == 0, "the stale fence aborts the transaction"
+    abandon(client, db)
+    assert outcomes(client, db) == ["committed", "sent", "sent"]
+
+
+def test_recovery_skips_the_repair_of_rights_without_plpgsql(
+    server: Server, raftcoord_client: Client
+) -> None:
+    """The role owns a schema like those of version 0.1."""
+    dsn = create(server)
+    with connect(dsn) as db, connect(dsn, "app") as app:
+        db.execute("drop schema raftcoord cascade")
+        order(raftcoord_client, app)
+        db.execute("revoke all on schema raftcoord from postgres")
+        db.execute("revoke usage on language plpgsql from public")
+        assert outcomes(raftcoord_client, app) == []

@@ -13,7 +13,7 @@ from typing import Final
 
 from raftcoord.client import Client, Misused
 from raftcoord.contrib.postgres import relay, schema
-from raftcoord.contrib.postgres.databases import alone, has_table, make_ready, run_alone
+from raftcoord.contrib.postgres.databases import alone, has_table, make_ready, read_alone, run_alone
 from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, Psycopg, replicated, run
 from raftcoord.contrib.postgres.parts import PostgresParts
 from raftcoord.contrib.postgres.schema import DURABLE
@@ -83,7 +83,8 @@ class PostgresRecords(Records):
         return PostgresParts(self._connection)
 
     def maintain(self) -> None:
-        run_alone(self._connection, schema.REPAIR)
+        if read_alone(self._connection, f"select {schema.NEEDS_REPAIR}") == (True,):
+            run_alone(self._connection, schema.REPAIR)
 
     def relay(self, client: Client, *, rejected: bool = False) -> list[Sent]:
         return relay.deliver(client, self._connection, rejected=rejected)

@@ -245,18 +245,21 @@ tables of steps, fences and the outbox.
 STATEMENTS: Final = tuple(f"do $${block}".strip() for block in SETUP.split("\ndo $$")[1:])
 """`SETUP` in single statements, which is all that asyncpg can prepare."""
 
+NEEDS_REPAIR: Final = f"""
+    exists (select {_SCHEMA} and has_schema_privilege(oid, 'create with grant option')
+        and array(select relname from pg_class where relnamespace = pg_namespace.oid
+            and relname in ('database', 'steps', 'outbox', 'queue', 'fences')) = '{{database}}')
+    and not exists ({_creators(_SCHEMA_ACL)} except select {_OWNER})
+    and exists (
+        select from pg_language where lanname = 'plpgsql' and has_language_privilege(oid, 'usage'))
+"""
+"""SQL condition under which `REPAIR` has work, and the role may execute it."""
+
 # The lock is only tried: its holder may be a prepared part that waits for a later recovery.
 REPAIR: Final = f"""
 do $$ declare creator text; begin
-    if exists (select {_SCHEMA} and has_schema_privilege(oid, 'create with grant option'))
-        and not exists ({_creators(_SCHEMA_ACL)} except select {_OWNER})
-    then
-        if to_regclass('raftcoord.database') is not null
-            and coalesce(to_regclass('raftcoord.steps'), to_regclass('raftcoord.outbox')) is null
-            and coalesce(to_regclass('raftcoord.queue'), to_regclass('raftcoord.fences')) is null
-            and pg_try_advisory_xact_lock({_LOCK_KEY})
-        then{_SHARE_SCHEMA}
-        end if;
+    if not ({NEEDS_REPAIR}) then return; end if;
+    if pg_try_advisory_xact_lock({_LOCK_KEY}) then{_SHARE_SCHEMA}
     end if;
 end $$;
 """

@@ -52,6 +52,13 @@ class Asyncpg(AsyncPostgres):
             statement = await self.connection.prepare(numbered, name="")
             return [tuple(row) for row in await statement.fetch(*values)]
 
+    async def has_rows(self, query: LiteralString) -> bool:
+        async with self._discard_if_broken():
+            await self._begin_in_wrapper()
+            # Fetching the rows would take a second round trip, to prepare the statement.
+            status: str = await self.connection.execute(query)
+            return status != "SELECT 0"
+
     async def _begin_in_wrapper(self) -> bool:
         """Make SQLAlchemy begin a transaction. Return whether it did; not with autocommit."""
         if self.wrapper is None or self.in_transaction():

@@ -38,6 +38,7 @@ on conflict (kind, name) do update set token = greatest(fences.token, excluded.t
 returning token, {schema.DURABLE}
 """
 # Frees the rows at once, and prevents a commit if the caller catches GuardFailed too early.
+# For a role without PL/pgSQL it fails with another error, which has the same effect.
 _ABORT: Final = "do $$ begin raise 'raftcoord: the fencing token is stale'; end $$"
 _FENCE_BLOCKED: Final = (
     "The fence waited for another holder, or for a prepared part that needs `raftcoord tx recover`."
@@ -81,6 +82,10 @@ class Postgres(Driver):
     @abstractmethod
     async def run(self, query: LiteralString, *values: object) -> Rows:
         """Execute a statement with `%s` for each value, and return its rows as tuples."""
+
+    async def has_rows(self, query: LiteralString) -> bool:
+        """Execute a SELECT without values in one round trip, and return whether it has rows."""
+        return bool(await self.run(query))
 
     @abstractmethod
     def in_transaction(self) -> bool:
@@ -129,6 +134,19 @@ class Postgres(Driver):
         if not self.in_transaction():
             raise Misused(text, reason="autocommit")
 
+    async def _ensure_table(
+        self, table: LiteralString, create: LiteralString, *, evaluate: LiteralString = "1"
+    ) -> None:
+        """Create a table if it is missing. Only that needs PL/pgSQL, which the role may lack.
+
+        Args:
+            create: the table's statement in `schema`.
+            evaluate: SQL expression to evaluate in either case, without a round trip of its own.
+        """
+        query = f"select {evaluate}"
+        if not await self.has_rows(f"{query} where to_regclass('raftcoord.{table}') is not null"):
+            await self.run(f"{query};{create}")
+
     async def create_tables(self) -> None:
         self.check_writable()
         if self.in_transaction():
@@ -141,7 +159,7 @@ class Postgres(Driver):
         self.check_writable()
         await self.begin_wrapper()
         with self.explain_rights("fences"), _explain_blocked_fence():
-            await self.run(schema.FENCES)
+            await self._ensure_table("fences", schema.FENCES)
             self._require_transaction(FENCE_ALONE)
             for each in fences:
                 name = each.name.encode("unicode_escape").decode()  # ASCII fits every encoding
@@ -154,8 +172,9 @@ class Postgres(Driver):
     async def add(self, row: Outgoing) -> None:
         # `raftcoord.outbox` has no column for a kind, an order or options.
         is_plain = row.order is None and row.request.keys() == {"urls", "meta"}
-        with self.explain_rights("outbox" if is_plain else "queue"):
-            await self.run(schema.OUTBOX if is_plain else schema.QUEUE)
+        table, create = ("outbox", schema.OUTBOX) if is_plain else ("queue", schema.QUEUE)
+        with self.explain_rights(table):
+            await self._ensure_table(table, create)
             self._require_transaction(MESSAGE_ALONE)
             await self.begin_wrapper()
             if is_plain:
@@ -172,12 +191,10 @@ class Postgres(Driver):
         self.check_idle()  # psycopg skips the commit without an error if the connection was closed
 
     async def lock_step(self, barrier: Barrier, expires_in: float | None) -> Progress | None:
-        set_up = schema.STEPS
-        if expires_in is not None:
-            set_up = f"select {timeouts.limit_waits(expires_in)};{set_up}"
+        limits = "1" if expires_in is None else timeouts.limit_waits(expires_in)
         try:
             with self.explain_rights("steps"):
-                await self.run(set_up)
+                await self._ensure_table("steps", schema.STEPS, evaluate=limits)
                 (row,) = await self.run(_LOCK_STEP, *barrier)
         except Exception as error:
             if sqlstate(error) != SERIALIZATION_FAILURE:
