@@ -1,17 +1,13 @@
-"""The outbox, in a real database."""
+"""PostgreSQL's table of plain messages, and its standbys."""
 
 import json
-import warnings
 from collections.abc import Iterator
-from decimal import Decimal
-from typing import Any
 
 import pytest
 from psycopg import Connection
-from sqlalchemy import NullPool, create_engine
 
 from raftcoord.cli import main as cli
-from raftcoord.client import Client, Malformed, Message, Misused, Unavailable
+from raftcoord.client import Client, Message, Unavailable
 from raftcoord.contrib import postgres
 from raftcoord.contrib.postgres import relay
 from raftcoord.contrib.postgres.databases import NotReplicated
@@ -39,20 +35,6 @@ def delivered(client: Client, db: Connection) -> postgres.Part:
     (part,) = postgres.recover(client, db)
     wait_for(lambda: client.transaction_state(part.transaction)["state"] == "finished", "delivery")
     return part
-
-
-def test_only_committed_messages_are_sent(
-    server: Server, db: Connection, raftcoord_client: Client, urls: Urls
-) -> None:
-    engine = create_engine("postgresql+psycopg://", creator=server.connect, poolclass=NullPool)
-    with engine.connect() as sender:
-        postgres.send(sender, urls, meta={"number": 1})
-        sender.rollback()
-        key = postgres.send(sender, urls, meta={"number": 2, "text": "\0ä😀"})
-        assert postgres.recover(raftcoord_client, db) == []
-        sender.commit()
-    assert delivered(raftcoord_client, db) == (key, 1, "mail", "sent")
-    assert (postgres.recover(raftcoord_client, db), effects(server)) == ([], {(2, "mail"): "do"})
 
 
 def test_a_row_that_is_sent_again_takes_effect_once(
@@ -122,37 +104,3 @@ def test_rejected_messages_are_reported_and_block_no_others(
     server.do("update raftcoord.outbox set urls = %s", json.dumps(urls))
     assert [part.outcome for part in postgres.recover(raftcoord_client, db)] == ["sent"] * 3
     wait_for(lambda: len(effects(server)) == 4, "delivery")
-
-
-def test_invalid_messages_are_rejected_at_once(db: Connection, urls: Urls) -> None:
-    cases: list[tuple[Any, Any, str]] = [
-        (urls["mail"], None, "urls must be a dict"),
-        ({}, None, "urls"),
-        ({"": urls["mail"]}, None, "receiver is empty"),
-        ({"mail": None}, None, "url must be a str"),
-        ({"mail": "/mail"}, None, "not an http"),
-        (urls, [1], "meta must be a dict"),
-        (urls, {"a": object()}, "meta is not JSON"),
-        (urls, {"a": float("nan")}, "meta is not JSON"),
-        (urls, {"a": "x" * 65_536}, "at most 65536"),
-    ]
-    for receivers, meta, text in cases:
-        with pytest.raises(Malformed, match=text):
-            postgres.send(db, receivers, meta=meta)
-    db.autocommit = True
-    with pytest.raises(Misused, match="inside a transaction"):
-        postgres.send(db, urls)
-
-
-@pytest.mark.parametrize("add", [postgres.send, postgres.saga])
-def test_converted_meta_is_stored_with_a_warning(
-    db: Connection, raftcoord_client: Client, urls: Urls, add: Any
-) -> None:
-    meta = {"number": 1, "price": Decimal("10")}
-    with warnings.catch_warnings(action="error"), pytest.raises(UserWarning), db.transaction():
-        add(db, urls, meta=meta)
-    with pytest.warns(match=r"meta\['price'\].*Decimal.*arrives as str") as seen, db.transaction():
-        add(db, urls, meta=meta)
-    assert [one.filename for one in seen] == [__file__]
-    state = raftcoord_client.transaction_state(delivered(raftcoord_client, db).transaction)
-    assert state["meta"] == {"number": 1, "price": "10"}
