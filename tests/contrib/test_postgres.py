@@ -332,7 +332,7 @@ def test_the_documented_examples_run(
         run[name].close()
     for engine in run["engines"]:
         engine.dispose()
-    with pytest.raises(Malformed, match="is not a psycopg 3 connection"):
+    with pytest.raises(Malformed, match="is not a connection of psycopg"):
         with transaction(bank.client, {"east": object()}):
             pass
 

@@ -175,7 +175,7 @@ def test_no_error_shows_a_password_of_malformed_settings(words: list[str]) -> No
 @pytest.mark.parametrize(
     ("dsn", "status", "cause"),
     [
-        ("oracle+cx://db/shop", 64, "unknown scheme oracle"),
+        ("oracle+cx://db/shop", 69, "unknown scheme oracle"),
         ("sqlite:shop.db", 64, "needs // after sqlite:"),
         ("mysql://app:pw@db", 64, "no database name"),
         ("mysql://app:pw@db/shop?sslca=a", 64, "unknown option sslca"),

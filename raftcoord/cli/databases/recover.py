@@ -117,7 +117,7 @@ def database_of(dsn: str, *, follow: bool = False) -> Database:
                 _exit("this needs a Python that was built with the module sqlite3", NO_PACKAGE)
             return SQLite(rest)
         case scheme, _:
-            raise invalid(f"has the unknown scheme {scheme}", SCHEMES)
+            _exit(f"--dsn has the unknown scheme {scheme}; allowed: {SCHEMES}", NO_DATABASE)
 
 
 def _runs(

@@ -28,8 +28,8 @@ _ASYNCHRONOUS: Final = {
     "aiosqlite.Connection": "sqlite.drivers.Aiosqlite",
 }
 _USE_A_THREAD: Final = (
-    "run this call in a thread (asyncio.to_thread) with a blocking connection: it has no"
-    " asynchronous form"
+    "run the block in a thread (asyncio.to_thread) with a blocking connection, because this"
+    " function has no asynchronous form"
 )
 
 

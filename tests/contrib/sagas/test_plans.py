@@ -115,7 +115,7 @@ def test_every_statement_reads_one_batch(
         for scan in scans(plan["Plan"])
     ]
     assert [(rows, plan["Query Text"]) for rows, plan in read if rows > BATCH] == []
-    assert len({plan["Query Text"] for _, plan in read}) == 9, "a statement was not executed"
+    assert len({plan["Query Text"] for _, plan in read}) == 10, "a statement was not executed"
 
 
 def test_a_drain_does_not_revisit_deleted_rows(
