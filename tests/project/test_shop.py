@@ -10,7 +10,18 @@ import pytest
 from cluster.harness.waiting import wait_for
 from raftcoord.local.data.layout import free_port
 from raftcoord.testing import MemoryCluster
-from tests.project.shop import CHAOS, ORDER, RESPONSE, SERVE, TEST, WRONG_TOTAL, Shop, installed
+from tests.project.shop import (
+    CHAOS,
+    DATABASES,
+    ORDER,
+    RESPONSE,
+    SERVE,
+    TEST,
+    WRONG_TOTAL,
+    Shop,
+    database,
+    installed,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -38,10 +49,13 @@ def test_served_shop_responds_as_the_page_shows(shop: Shop) -> None:
             assert shop.run(order) == (0, RESPONSE.strip())
 
 
-def test_own_tests_pass_twice_on_one_database(shop: Shop) -> None:
-    for _ in range(2):
-        status, output = shop.run(TEST, PYTEST_ADDOPTS="-W error --strict-config")
-        assert status == 0, output
+@pytest.mark.parametrize("kind", DATABASES)
+def test_own_tests_pass(shop: Shop, kind: str) -> None:
+    # A second run needs tokens above those of the first, which one database suffices to show.
+    with database(kind) as url:
+        for _ in range(2 if kind == "postgresql" else 1):
+            status, output = shop.run(TEST, PYTEST_ADDOPTS="-W error --strict-config", **url)
+            assert status == 0, output
 
 
 def test_shop_passes_chaos(shop: Shop) -> None:

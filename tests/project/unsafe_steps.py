@@ -1,4 +1,4 @@
-"""A replacement for `postgres.async_step` that makes the shop's steps unsafe to repeat.
+"""A replacement for `sql.async_step` that makes the shop's steps unsafe to repeat.
 
 `Shop.make_unsafe` copies this file into the shop. The result is correct while no step repeats.
 """
@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 from sqlalchemy.ext.asyncio import AsyncSession
 
 from raftcoord.client import Message, StepRefused
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 
 
 def refuse(reason: str) -> NoReturn:
@@ -23,7 +23,7 @@ async def async_step(db: AsyncSession, message: Message) -> AsyncIterator[Any]:
     # A repeated `record` would refuse itself as a duplicate, and leave its order pending. The check
     # must fail because of stock or money instead.
     if message.participant == "record":
-        async with postgres.async_step(db, message) as step:
+        async with sql.async_step(db, message) as step:
             yield step
     else:
         async with db.begin():

@@ -1,7 +1,7 @@
 """The saga of an order: record it, reserve the stock, and charge the account.
 
 A process can die after a step's commit and before its vote, so any step or undo can run again.
-`postgres.async_step` records each one in the database transaction of its work. For a repeat,
+`sql.async_step` records each one in the database transaction of its work. For a repeat,
 `step.do` and `step.undo` are both false, and `step.result` is that of the first execution.
 
 `meta` and results travel as JSON, so a Decimal or UUID is sent as text and parsed on arrival.
@@ -13,16 +13,12 @@ from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy.dialects.postgresql import insert
-from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
 
-from database import Account, Order, Part
+from database import TTL, Account, Order, Part, open_engine
 from raftcoord import AsyncClient
 from raftcoord.client import Message, Saga
-from raftcoord.contrib import postgres
-
-TTL = 3
-"""Seconds until another process takes over the locks and orders of a dead or frozen one."""
+from raftcoord.contrib import sql
 
 
 class Checkout:
@@ -39,17 +35,18 @@ class Checkout:
     async def record(self, message: Message) -> Any:
         """Store the order at the current price, or mark it as cancelled."""
         order = message.meta | {"id": UUID(message.meta["id"])}
-        async with self.sessions() as db, postgres.async_step(db, message) as step:
+        async with self.sessions() as db, sql.async_step(db, message) as step:
             if step.do:
                 part = await db.get(Part, order["part"])
                 if part is None:
                     step.refuse("unknown part")
-                total = part.price * order["pieces"]
                 # The cluster forgets a run's key after the `retention`, an hour by default. A
                 # later request with the same id begins a new run, which only this row can stop.
-                add = insert(Order).values(**order, total=total).on_conflict_do_nothing()
-                if await db.scalar(add.returning(Order.id)) is None:
+                # If two runs race, the primary key fails one, and its retry finds the row.
+                if await db.get(Order, order["id"]) is not None:
                     step.refuse("duplicate")
+                total = part.price * order["pieces"]
+                db.add(Order(**order, total=total))
                 step.result = {"total": str(total)}
             elif step.undo:
                 (await db.get_one(Order, order["id"])).status = "cancelled"
@@ -62,10 +59,10 @@ class Checkout:
         async with (
             self.client.lock(f"stock/{name}", ttl=TTL, wait=2 * TTL) as grant,
             self.sessions() as db,
-            postgres.async_step(db, message) as step,
+            sql.async_step(db, message) as step,
         ):
             # Rejects this process if it has lost the lock meanwhile. The saga then retries.
-            await postgres.async_fence(db, grant)
+            await sql.async_fence(db, grant)
             part = await db.get_one(Part, name)
             if step.do:
                 if part.pieces < pieces:
@@ -76,7 +73,7 @@ class Checkout:
 
     async def charge(self, message: Message) -> None:
         """Take the total from the account, or refund it."""
-        async with self.sessions() as db, postgres.async_step(db, message) as step:
+        async with self.sessions() as db, sql.async_step(db, message) as step:
             account = await db.get(Account, message.meta["account"], with_for_update=True)
             order = await db.get_one(Order, UUID(message.meta["id"]))
             if step.do:
@@ -93,11 +90,5 @@ class Checkout:
 @asynccontextmanager
 async def open_checkout(url: str) -> AsyncIterator[Checkout]:
     """Connect to the database at `url`, and to the cluster in RAFTCOORD_NODES."""
-    # Without this timeout, a process that freezes in a transaction keeps its row locks forever.
-    options = f"-c idle_in_transaction_session_timeout={TTL}s"
-    engine = create_async_engine(url, connect_args={"options": options})
-    try:
-        async with AsyncClient() as client:
-            yield Checkout(client, async_sessionmaker(engine))
-    finally:
-        await engine.dispose()
+    async with open_engine(url) as engine, AsyncClient() as client:
+        yield Checkout(client, async_sessionmaker(engine))

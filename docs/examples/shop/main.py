@@ -13,7 +13,7 @@ from checkout import Checkout, open_checkout
 from database import Order
 from raftcoord.client import OutcomeUnknown, TransactionExists, Unavailable
 
-NAME = r"^[a-z0-9-]{1,40}$"  # valid in a lock's name and in PostgreSQL
+NAME = r"^[a-z0-9-]{1,40}$"  # valid in a lock's name and in every database
 RETRY = "the outcome is not known yet; repeat the request with the same id"
 CONFLICT = "this id belongs to a different order; choose a new id"
 

@@ -1,4 +1,4 @@
-"""Tests on an in-memory cluster and the PostgreSQL database in TEST_DATABASE_URL."""
+"""Tests on an in-memory cluster and the database in TEST_DATABASE_URL."""
 
 from collections.abc import AsyncIterator
 from contextlib import nullcontext
@@ -10,8 +10,6 @@ from uuid import UUID, uuid4
 import httpx
 import pytest
 from msgspec.structs import replace
-from sqlalchemy import NullPool, create_engine
-from sqlalchemy.orm import Session
 
 from checkout import Checkout
 from database import BALANCES, PIECES, TEST_URL, Account, Part, reset
@@ -36,7 +34,7 @@ async def web(
 ) -> AsyncIterator[httpx.AsyncClient]:
     monkeypatch.setenv("RAFTCOORD_NODES", raftcoord_cluster.address)
     monkeypatch.setenv("DATABASE_URL", TEST_URL)
-    reset(TEST_URL)
+    await reset(TEST_URL)
     web = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop")
     async with lifespan(app), web:
         yield web
@@ -60,23 +58,23 @@ def new_message(step: str) -> Message:
     )
 
 
-def taken() -> tuple[int, Decimal]:
+async def taken() -> tuple[int, Decimal]:
     """Return the pieces that have left the stock, and the money that has left the accounts."""
-    with Session(create_engine(TEST_URL, poolclass=NullPool)) as db:
-        pieces = PIECES - db.get_one(Part, "bolt").pieces
-        left = sum(db.get_one(Account, name).balance for name in BALANCES)
+    async with app.state.checkout.sessions() as db:
+        pieces = PIECES - (await db.get_one(Part, "bolt")).pieces
+        left = sum([(await db.get_one(Account, name)).balance for name in BALANCES])
     return pieces, Decimal(sum(BALANCES.values()) - left)
 
 
 async def test_order_takes_stock_and_money(web: httpx.AsyncClient) -> None:
     assert (await order(web, uuid4())).json() == PAID
-    assert taken() == ONE_ORDER
+    assert await taken() == ONE_ORDER
 
 
 @pytest.mark.parametrize("changes", [{"account": "poor"}, {"pieces": PIECES + 1}])
 async def test_refused_order_is_undone(web: httpx.AsyncClient, changes: dict[str, object]) -> None:
     assert (await order(web, uuid4(), **changes)).json()["status"] == "cancelled"
-    assert taken() == NOTHING
+    assert await taken() == NOTHING
 
 
 async def test_unknown_part_is_rejected(web: httpx.AsyncClient) -> None:
@@ -93,7 +91,7 @@ async def test_repeated_request_charges_once(
     assert (await order(web, order_id)).json() == PAID
     raftcoord_cluster.advance(seconds)
     assert (await order(web, order_id, pieces=3)).status_code == 409
-    assert taken() == ONE_ORDER
+    assert await taken() == ONE_ORDER
 
 
 async def test_steps_and_undos_are_safe_to_repeat(checkout: Checkout) -> None:
@@ -103,13 +101,13 @@ async def test_steps_and_undos_are_safe_to_repeat(checkout: Checkout) -> None:
         message = replace(first, participant=step.__name__)
         message.results[step.__name__] = await step(message)
         assert await step(message) == message.results[step.__name__]
-    assert taken() == ONE_ORDER
+    assert await taken() == ONE_ORDER
 
     for step in reversed(steps):
         message = replace(first, participant=step.__name__, decision="abort")
         await step(message)
         await step(message)
-    assert taken() == NOTHING
+    assert await taken() == NOTHING
 
 
 async def test_stale_holder_cannot_change_the_stock(checkout: Checkout) -> None:
@@ -119,12 +117,12 @@ async def test_stale_holder_cannot_change_the_stock(checkout: Checkout) -> None:
     with patch.object(checkout.client, "lock", return_value=nullcontext(stale)):
         with pytest.raises(GuardFailed):
             await checkout.reserve(new_message("reserve"))
-    assert taken() == (2, Decimal(0))
+    assert await taken() == (2, Decimal(0))
 
 
 async def test_worker_finishes_an_order_that_its_request_has_left(checkout: Checkout) -> None:
-    with patch("raftcoord.contrib.postgres.async_fence", side_effect=ConnectionError):
+    with patch("raftcoord.contrib.sql.async_fence", side_effect=ConnectionError):
         run = await checkout.saga.run(checkout.client, new_message("record").meta, wait=0)
         assert not run.finished
     assert await run.wait(30, until="finished") == "commit"
-    assert taken() == ONE_ORDER
+    assert await taken() == ONE_ORDER
