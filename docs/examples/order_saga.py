@@ -35,7 +35,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_asyn
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from raftcoord.client import Client, InvalidMessage, Unavailable, receive
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 
 
 class Base(DeclarativeBase):
@@ -68,7 +68,7 @@ class NewOrder(BaseModel):
     pieces: PositiveInt
 
 
-async def stock(db: AsyncSession, step: postgres.Step) -> None:
+async def stock(db: AsyncSession, step: sql.Step) -> None:
     order = step.message.meta
     part = await db.get(Part, order["part"], with_for_update=True)
     if step.do:
@@ -80,7 +80,7 @@ async def stock(db: AsyncSession, step: postgres.Step) -> None:
         part.pieces += order["pieces"]
 
 
-async def payment(db: AsyncSession, step: postgres.Step) -> None:
+async def payment(db: AsyncSession, step: sql.Step) -> None:
     customer = await db.get(Customer, step.message.meta["customer"], with_for_update=True)
     if step.do:
         total = step.message.results["stock"]["total"]
@@ -106,10 +106,10 @@ def create_app(database: URL, own_url: str, secret: str) -> FastAPI:
         async with sessions.begin() as db:
             if await db.scalar(add):
                 meta = {"id": str(order_id), **order.model_dump()}
-                await postgres.async_saga(db, steps, meta=meta, undo="in_order")
+                await sql.async_saga(db, steps, meta=meta, undo="in_order")
 
     # A participant records each request together with its work, which thus happens exactly once.
-    participant = postgres.participant(sessions.begin, secret=secret)
+    participant = sql.participant(sessions.begin, secret=secret)
     app.post("/steps/stock")(participant(stock).fastapi())
     app.post("/steps/payment")(participant(payment).fastapi())
 
@@ -170,7 +170,7 @@ def demonstrate(client: Client, database: URL, shop: str) -> None:
             assert web.getresponse().status == 202
 
         with engine.connect() as connection:
-            *_, row = postgres.recover(client, connection)
+            *_, row = sql.recover(client, connection)
         if row.outcome == "rejected":
             sys.exit(NO_CALLBACKS)
         saga = client.attach(row.transaction)

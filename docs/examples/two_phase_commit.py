@@ -2,7 +2,7 @@
 
 Each `Account` is a participant. It records a transaction before it votes, and marks the record only
 after it has acknowledged the decision. `settle` can therefore finish any interrupted transaction.
-For PostgreSQL, `raftcoord.contrib.postgres.transaction` does all this for you.
+For PostgreSQL and MySQL, `raftcoord.contrib.sql.transaction` does all this for you.
 
     raftcoord local up --detach
     python two_phase_commit.py

@@ -144,7 +144,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "A participant has not acknowledged a commit for 30 minutes."
-          what_to_do: "List them with `raftcoord tx ls --state committed`. For PostgreSQL, run `raftcoord tx recover`."
+          what_to_do: "List them with `raftcoord tx ls --state committed`. For a database, run `raftcoord tx recover`."
 
       - alert: RaftcoordUndoStuck
         expr: max by (job) (raftcoord_transaction_age_seconds{state="undoing"}) > 1800

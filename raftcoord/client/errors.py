@@ -36,7 +36,7 @@ class NotOwner(NotHolder):
 class Misused(CallerError):
     """Raised when the client is used or configured in a way that cannot work.
 
-    `fields["reason"]` names the cause. `raftcoord.contrib.postgres` has further reasons.
+    `fields["reason"]` names the cause. `raftcoord.contrib.sql` has further reasons.
 
     | reason | cause |
     |---|---|

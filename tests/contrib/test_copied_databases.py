@@ -253,7 +253,7 @@ def test_shards_do_not_report_each_others_parts(world: World, copy: Copy) -> Non
 
 def test_the_manual_separates_a_copy_from_its_source(used: World) -> None:
     """Without it, this dump could be one that has replaced its source."""
-    page = (ROOT / "docs/reference/postgresql.md").read_text()
+    page = (ROOT / "docs/reference/databases.md").read_text()
     (statement,) = re.findall(r"^    truncate .*", page, re.MULTILINE)
     used.abandon(used.source)
     shard = used.full_dump()

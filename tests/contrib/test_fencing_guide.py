@@ -1,7 +1,6 @@
 """Each recipe of docs/guides/fencing.md rejects a holder that was overtaken."""
 
 import shutil
-import sqlite3
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
@@ -14,15 +13,14 @@ import pytest
 import redis
 
 from raftcoord.client import Client, Grant, GuardFailed
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 from raftcoord.testing import MemoryCluster
 from tests import debian
 from tests.cluster.harness import wait_for
-from tests.contrib import mysql_server
 from tests.contrib.servers import Server
 from tests.project.reader import examples
 
-POSTGRESQL, SQLITE, MYSQL, REDIS, KEYS = examples("docs/guides/fencing.md")
+POSTGRESQL, REDIS, KEYS = examples("docs/guides/fencing.md")
 PARTS = "create table parts as select 'bolt' as name, 100 as pieces"
 
 
@@ -76,19 +74,10 @@ def overtake_in_sql(
     )
 
 
-def overtake_with_recipe(cluster: MemoryCluster, db: Any, recipe: str) -> None:
-    names, cursor = load(recipe), db.cursor()
-    cursor.execute(names["SETUP"])
-    cursor.execute(PARTS)
-    overtake_in_sql(
-        cluster, db, lambda grant: names["fence"](cursor, grant.name, grant.token), RuntimeError
-    )
-
-
 def test_postgresql(raftcoord_cluster: MemoryCluster) -> None:
     with closing(Server()) as server, server.connect() as db:
         server.do(PARTS)
-        overtake_in_sql(raftcoord_cluster, db, partial(postgres.fence, db), GuardFailed)
+        overtake_in_sql(raftcoord_cluster, db, partial(sql.fence, db), GuardFailed)
         program = POSTGRESQL.replace("localhost:8080", raftcoord_cluster.address)
         program = program.replace("dbname=shop", server.dsn)
         load(program)
@@ -96,18 +85,6 @@ def test_postgresql(raftcoord_cluster: MemoryCluster) -> None:
         with pytest.raises(GuardFailed):
             load(program)
         assert server.do("select pieces from parts") == [(97,)]
-
-
-def test_sqlite(raftcoord_cluster: MemoryCluster) -> None:
-    with closing(sqlite3.connect(":memory:")) as db:
-        overtake_with_recipe(raftcoord_cluster, db, SQLITE)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(900)
-def test_mysql(raftcoord_cluster: MemoryCluster) -> None:
-    with closing(mysql_server.Server("mysql")) as server, server.connect() as db:
-        overtake_with_recipe(raftcoord_cluster, db, MYSQL)
 
 
 def responds(client: redis.Redis) -> bool:

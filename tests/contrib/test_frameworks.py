@@ -250,7 +250,7 @@ print(*(web.post(path).status_code for path in ("/converted", "/plain", "/typed"
 def test_a_refused_step_is_never_a_success(environment: Environment, shop: Server) -> None:
     (environment.folder / "shop").mkdir(exist_ok=True)
     (environment.folder / "shop" / "models.py").write_text(MODELS)
-    (view,) = (each for each in examples("docs/reference/postgresql.md") if "flask" in each)
+    (view,) = (each for each in examples("docs/reference/databases.md") if "flask" in each)
     view = view.replace("dbname=stock", f"{shop.dsn} dbname=shop")
     code = DJANGO_SITE.replace("FOLDER", str(shop.folder)) + view + STEPS
     assert environment.run("-c", code, CALLBACK_SECRET="s" * 16) == "409 500 500\n"

@@ -317,12 +317,12 @@ def test_the_documented_examples_run(
     monkeypatch.setenv("PATH", str(programs()), prepend=os.pathsep)
     address = raftcoord_cluster.address
     reader = Reader(tmp_path, int(address.rpartition(":")[2]))
-    setup, (_, program), (_, recovery) = code_blocks("guides/postgresql.md")
+    *_, setup, (_, program), (_, recovery) = code_blocks("guides/databases.md")
     reader.follow(*setup)
     run: dict[str, Any] = {}
     exec(program.replace("localhost:8080", address), run)
     reader.follow("sh", f"export RAFTCOORD_NODES={address}\n{recovery}")
-    for code in examples("docs/reference/postgresql.md"):
+    for code in examples("docs/reference/databases.md"):
         if "flask" not in code:
             exec(code, run)
     assert run["stock"].execute("select pieces from parts").fetchall() == [(2,)]

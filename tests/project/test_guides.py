@@ -22,7 +22,7 @@ RUN_ELSEWHERE = {
     "guides/fencing.md": "tests/contrib/test_fencing_guide.py",
     "guides/frameworks.md": "tests/contrib/test_frameworks.py",
     "guides/schedules.md": "tests/contrib/test_frameworks.py",
-    "guides/postgresql.md": "tests/contrib/test_postgres.py",
+    "guides/databases.md": "tests/contrib/test_databases_guide.py",
     "guides/etcd.md": "tests/contrib/etcd/test_guide.py",
 }
 """Pages that need other software → their test. Only the steps that manage the cluster run here."""

@@ -1,4 +1,4 @@
-"""Refusals that a barrier, such as `postgres.step`, reports to the worker of an in-process saga.
+"""Refusals that a barrier, such as `sql.step`, reports to the worker of an in-process saga.
 
 A barrier does not raise a refusal out of its block, so the step can go on to return anything.
 Reports are matched by transaction, because a context variable would not reach a thread pool.

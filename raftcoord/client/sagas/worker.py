@@ -380,7 +380,7 @@ def _as_stored(result: Any) -> Any:
 def _vote_of(value: Any) -> tuple[Vote, Any]:
     """Return the vote and the result for a step's return value.
 
-    The response of a barrier, such as `postgres.step`, contains both.
+    The response of a barrier, such as `sql.step`, contains both.
     """
     if isinstance(getattr(value, "body", None), bytes) and getattr(value, "status", 0) in (
         200,

@@ -1,6 +1,6 @@
 """A transaction's options as a client sends them, and their validation.
 
-The PostgreSQL outbox checks its arguments here too, because it cannot ask the cluster.
+The outbox of `contrib.sql` checks its arguments here too, because it cannot ask the cluster.
 """
 
 import re

@@ -14,7 +14,7 @@ _RELATED_PAGES = {
     "[schedules](../guides/schedules.md)": ("schedule",),
     "[sessions](../start/concepts.md#sessions)": ("session", "sessions"),
     "[transactions](transactions.md)": ("tx", "transactions"),
-    "[PostgreSQL](postgresql.md)": ("tx",),
+    "[databases](databases.md)": ("tx",),
     "[runbooks](../operate/runbooks.md)": ("node", "cluster", "snapshot", "recover", "tx"),
     "[the simple protocol](api.md#the-simple-protocol)": ("simple protocol",),
     "[watching](api.md#watching)": ("changes", "watch"),
