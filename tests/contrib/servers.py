@@ -8,6 +8,7 @@ import signal
 import subprocess
 import tempfile
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -139,11 +140,31 @@ class Server:
         self._process.wait(TIMEOUT)
         self.start()
 
+    def freeze(self) -> None:
+        """Suspend the server with SIGSTOP. Its connections stay open."""
+        self._process.send_signal(signal.SIGSTOP)
+        self._signal_children(signal.SIGSTOP)
+
+    def thaw(self) -> None:
+        """Resume the server after `freeze`."""
+        self._signal_children(signal.SIGCONT)
+        self._process.send_signal(signal.SIGCONT)
+
+    def _signal_children(self, number: int) -> None:
+        """Signal the children of the suspended server. Each has a process group of its own."""
+        for stat in Path("/proc").glob("[0-9]*/stat"):
+            with suppress(OSError):  # the process has ended
+                _, parent, *_ = stat.read_text().rpartition(")")[2].split()
+                if int(parent) == self._process.pid:
+                    os.kill(int(stat.parent.name), number)
+
     def kill(self) -> None:
         """End the server with SIGKILL."""
+        # A surviving child could still write to the data folder after the next start.
+        self._process.send_signal(signal.SIGSTOP)
+        self._signal_children(signal.SIGKILL)
         os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()
-        # Its child processes have sessions of their own, and end soon after it.
         (self.folder / "data" / "postmaster.pid").unlink(missing_ok=True)
 
     def close(self) -> None:

@@ -1,46 +1,82 @@
 """Program that moves money between two databases until it is killed.
 
-    python -m tests.contrib.transfers NODES EAST_DSN WEST_DSN
+    python -m tests.contrib.transfers NODES EAST WEST SEED
 
-Prints `begun` before each transfer and `done` after it.
+A database is a DSN of PostgreSQL, or `mysql:` and the path of a socket. Each line of the output is
+`begun ID`, `committed ID`, `aborted ID ERROR` or `unknown ID ERROR`. The id is 0 if the transfer
+failed before its block.
 """
 
 from __future__ import annotations
 
+import logging
+import os
 import random
 import sys
+import time
+from contextlib import closing
+from typing import Any
 
 import psycopg
+import pymysql
 
-from raftcoord.client import Client
-from raftcoord.contrib.postgres import transaction
-from raftcoord.errors import RaftcoordError
+from raftcoord.client import Client, Misused
+from raftcoord.contrib.sql import transaction
+from raftcoord.errors import OutcomeUnknown, RaftcoordError, TransactionDecided
+
+ACCOUNTS = 50
+TIMEOUT = 2.0
+"""Seconds for one transfer. It is short, so that the parts of a frozen client end soon."""
+ERRORS = RaftcoordError, Misused, psycopg.Error, pymysql.Error
+"""The errors that a fault may cause. Any other, such as `Damaged`, ends the program."""
+RECONNECT_DELAY = 0.1
 
 
-def main(nodes: str, east: str, west: str) -> None:
+def connect(database: str) -> Any:
+    """Open a connection to a database, which is named as on the command line."""
+    if database.startswith("mysql:"):
+        socket = database.removeprefix("mysql:")
+        return pymysql.connect(unix_socket=socket, user="root", database="test", ssl_disabled=True)
+    return psycopg.connect(database)
+
+
+def main(nodes: str, east: str, west: str, seed: str) -> None:
     """Transfer amounts in an endless loop."""
+    logging.disable(logging.WARNING)  # most faults leave a part to recovery, which is logged
+    chance = random.Random(seed)
     with Client(nodes) as client:
         while True:
             try:
-                with psycopg.connect(east) as one, psycopg.connect(west) as other:
-                    while True:
-                        print("begun", flush=True)
-                        move(client, one, other)
-                        print("done", flush=True)
-            except (RaftcoordError, psycopg.Error) as error:
-                print("failed", type(error).__name__, flush=True)
+                with closing(connect(east)) as one, closing(connect(west)) as other:
+                    while move(client, one, other, chance):
+                        pass
+            except ERRORS:
+                time.sleep(RECONNECT_DELAY)
 
 
-def move(client: Client, one: psycopg.Connection, other: psycopg.Connection) -> None:
-    """Transfer a random amount between two random accounts."""
-    amount, account, to = random.randint(1, 9), random.randint(1, 50), random.randint(1, 50)
-    with transaction(client, {"east": one, "west": other}, ttl=2, timeout=5) as begun:
-        for connection, sign, row in ((one, -1, account), (other, 1, to)):
-            connection.execute("set local lock_timeout = '2s'")
-            connection.execute(
-                "update accounts set amount = amount + %s where id = %s", [sign * amount, row]
-            )
-            connection.execute("insert into moves values (%s, %s)", [str(begun.id), amount])
+def move(client: Client, east: Any, west: Any, chance: random.Random) -> bool:
+    """Transfer a random amount between two random accounts. Return whether to keep connected."""
+    amount, number = chance.randint(1, 9), 0
+    try:
+        with transaction(client, {"east": east, "west": west}, ttl=2, timeout=TIMEOUT) as begun:
+            number = begun.id
+            report("begun", number)
+            for connection, change in (east, -amount), (west, amount):
+                cursor, account = connection.cursor(), chance.randint(1, ACCOUNTS)
+                query = "update accounts set amount = amount + %s where id = %s"
+                cursor.execute(query, [change, account])
+                cursor.execute("insert into moves values (%s, %s)", [number, amount])
+    except ERRORS as error:
+        outcome = "unknown" if isinstance(error, OutcomeUnknown) else "aborted"
+        report(outcome, number, type(error).__name__)
+        return isinstance(error, TransactionDecided)
+    report("committed", number)
+    return True
+
+
+def report(*words: object) -> None:
+    """Print a line in one write, which a kill cannot split."""
+    os.write(sys.stdout.fileno(), f"{' '.join(map(str, words))}\n".encode())
 
 
 if __name__ == "__main__":
