@@ -38,7 +38,8 @@ class Release(NamedTuple):
             f" @@session.{'tx_read_only' if is_old else 'transaction_read_only'},"
             " @@global.innodb_flush_log_at_trx_commit, @@global.log_bin, @@global.sync_binlog,"
             " @@session.autocommit, @@session.innodb_lock_wait_timeout,"
-            " @@session.lock_wait_timeout, @@session.wait_timeout"
+            " @@session.lock_wait_timeout, @@session.wait_timeout,"
+            f" {'@@session.xa_detach_on_prepare' if self.product == 'MySQL' else 0}"
         )
 
 
@@ -55,6 +56,7 @@ class Settings(NamedTuple):
     innodb_lock_wait_timeout: int
     lock_wait_timeout: int
     wait_timeout: int
+    xa_detach_on_prepare: int
 
     def check(self) -> None:
         """Raise Misused, with advice, unless the session can commit durably."""

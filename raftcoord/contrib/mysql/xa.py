@@ -12,6 +12,7 @@ markers shows which of the listed xids are this database's. A committed read sho
 committed, and nothing else counts as proof.
 
 A client that cannot finish its part disconnects. For a frozen client, `wait_timeout` does that.
+`handover` keeps recovery away from the part until its session has ended.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from typing import Final
 from raftcoord.client import Misused
 from raftcoord.contrib.mysql import codes
 from raftcoord.contrib.mysql.codes import code_of
+from raftcoord.contrib.mysql.handover import Handover, held
 from raftcoord.contrib.mysql.sessions import MySql, log
 from raftcoord.contrib.sql.blocking import complete, entered
 from raftcoord.contrib.sql.identity import PREFIX
@@ -61,6 +63,7 @@ class XaParts(Tables, Parts):
     def __init__(self, db: MySql, error: type[Exception]) -> None:
         super().__init__(db)
         self._error = error
+        self._handover = Handover(db, self._listed)
 
     def check(self) -> None:
         complete(self._db.check_idle())
@@ -160,7 +163,8 @@ class XaParts(Tables, Parts):
     def _end(self, verb: str, gid: str) -> None:
         # MariaDB finishes the part of another connection only in autocommit mode.
         with entered(self._db.changed(autocommit=1)):
-            end(self._db, verb, gid)
+            if self._handover.is_complete(xid_of(gid)):
+                end(self._db, verb, gid)
 
     def confirm_commit(self, gid: str) -> None:
         """Raise Unfinished or Damaged unless a part's marker is committed."""
@@ -248,6 +252,7 @@ class XaBranch(Branch):
         complete(db.check_idle())  # an earlier participant may have the same connection
         self._settings.enter_context(entered(db.changed(autocommit=0)))
         self._settings.enter_context(entered(db.lock_waits_limited(deadline - time.monotonic())))
+        self._settings.enter_context(held(db, xid_of(self.gid)))
         self._start()
         self._state = "active"
         with db.explaining():
