@@ -193,7 +193,8 @@ def _recover_parts(client: Client, parts: Parts, key_prefix: str) -> list[Part]:
         outcome = _finish(client, parts, gid, int(number), participant)
         found.append(Part(gid, int(number), participant, outcome))
     last_inherited = max((one["last_transaction"] for one in ancestors), default=0)
-    return found + _reconcile(client, parts, prefix, last_inherited, key_prefix)
+    found += _reconcile(client, parts, prefix, last_inherited, key_prefix)
+    return list(dict.fromkeys(found))  # both passes find a part that was listed, but is stranded
 
 
 def _former_parts(parts: Parts, prefix: str, status: dict[str, Any]) -> list[Part]:
