@@ -53,7 +53,9 @@ class Fault(NamedTuple):
         return f"{self.action} {self.victim}"
 
 
-FAULTS = [Fault(*pair) for pair in product(("kill", "freeze"), ("client", "east", "west", "leader"))]
+FAULTS = [
+    Fault(*pair) for pair in product(("kill", "freeze"), ("client", "east", "west", "leader"))
+]
 
 
 def schedule(chance: random.Random) -> Iterator[tuple[Fault, bool]]:
@@ -277,7 +279,9 @@ class Run:
         revived = set(self._reported("aborted")) & east.keys()
         assert not revived, f"reported as aborted, but present: {revived}"
         query = "select sum(amount) from accounts"
-        sums = [server.do(query)[0][0] - ACCOUNTS * OPENING_BALANCE for server in self._servers.values()]
+        sums = [
+            server.do(query)[0][0] - ACCOUNTS * OPENING_BALANCE for server in self._servers.values()
+        ]
         assert sums == [-sum(east.values()), sum(east.values())]
 
     def _check_recoveries(self) -> None:
