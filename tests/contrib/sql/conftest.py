@@ -12,7 +12,9 @@ from typing import Any
 
 import pytest
 
+from raftcoord.client import Client
 from tests.contrib import mysql_server, servers
+from tests.contrib.sql.banks import Bank
 from tests.contrib.sql.databases import KINDS, Database, MySql, Postgres, Sqlite
 
 
@@ -47,3 +49,9 @@ def new_database(server_of: Callable[[str], Any], tmp_path: Path) -> Iterator[Ca
 def database(request: pytest.FixtureRequest, new_database: Callable[..., Any]) -> Database:
     """Provide an empty database, without the library's tables."""
     return new_database(request.param)
+
+
+@pytest.fixture
+def bank(database: Database, new_database: Callable[..., Any], raftcoord_client: Client) -> Bank:
+    """Provide an account in `database`, one in PostgreSQL, and a new cluster."""
+    return Bank(database, new_database, raftcoord_client)
