@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from raftcoord.client import GuardFailed, LockLost, LockTimeout, OutcomeUnknown, Unavailable
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 
 RECIPE = os.environ["RECIPE"]
 PIECES = 100
@@ -103,8 +103,8 @@ class Interruption:
         self._fault = fault
         self._is_noticed = is_noticed
         self._grant = None
-        real_fence, real_commit = postgres.fence, psycopg.Connection.commit
-        real_async_fence, real_async_commit = postgres.async_fence, psycopg.AsyncConnection.commit
+        real_fence, real_commit = sql.fence, psycopg.Connection.commit
+        real_async_fence, real_async_commit = sql.async_fence, psycopg.AsyncConnection.commit
 
         def fence(connection, grant):
             self._grant = grant
@@ -126,8 +126,8 @@ class Interruption:
             await real_async_commit(connection)
             await self._async_reach("after the commit")
 
-        monkeypatch.setattr(postgres, "fence", fence)
-        monkeypatch.setattr(postgres, "async_fence", async_fence)
+        monkeypatch.setattr(sql, "fence", fence)
+        monkeypatch.setattr(sql, "async_fence", async_fence)
         monkeypatch.setattr(psycopg.Connection, "commit", commit)
         monkeypatch.setattr(psycopg.AsyncConnection, "commit", async_commit)
 
@@ -184,14 +184,14 @@ def test_failed_acquire_takes_nothing(post, part, raftcoord_cluster, fault, erro
 
 def test_token_below_the_databases_is_not_hidden(post, part):
     with psycopg.connect("dbname=shop") as former_cluster:
-        postgres.fence(former_cluster, name=f"parts/{part}", token=2**60, kind="lock")
+        sql.fence(former_cluster, name=f"parts/{part}", token=2**60, kind="lock")
     with pytest.raises(GuardFailed, match=str(2**60)):
         post(part)
     assert taken(part) == 0
 
 
 def test_overtaken_request_takes_nothing(post, part, raftcoord_cluster, monkeypatch):
-    fence = postgres.fence
+    fence = sql.fence
 
     def overtake():
         raftcoord_cluster.end_sessions()
