@@ -46,6 +46,8 @@ FULL_ONLY = (
 QUICK_EXCEPTIONS = (
     "tests/console/test_serving.py",
     "tests/console/test_texts.py",
+    # Some of its cases need Python 3.12, and CI runs the other tests on 3.11.
+    "tests/contrib/test_sqlite.py",
     # Three real nodes, whose leader is killed.
     "tests/cluster/test_real_faults.py::test_the_leader_is_killed_under_load",
     "tests/cluster/test_real_nodes.py::test_a_lock_outlives_its_leader_and_a_whole_restart",

@@ -10,10 +10,12 @@ so the library ends its transactions in SQL.
 
 from __future__ import annotations
 
+import math
 import sqlite3
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from functools import partial
 from typing import Final, TypeVar
 
 from raftcoord.client import Misused
@@ -22,6 +24,7 @@ from raftcoord.contrib.sql.operations.parts import Parts
 from raftcoord.contrib.sql.operations.portable import Portable
 from raftcoord.contrib.sql.operations.portable_records import PortableRecords
 from raftcoord.contrib.sql.operations.records import Records
+from raftcoord.contrib.sql.orms import begin_hooks
 from raftcoord.contrib.sql.orms.wrappers import forbid_ending
 from raftcoord.contrib.sqlite import schema
 
@@ -31,6 +34,8 @@ _OLDEST: Final = (3, 24)
 """The first version with upserts."""
 _FULL: Final = 2
 """Lowest value of `PRAGMA synchronous` at which a commit survives a power cut in every mode."""
+_MIN_TIMEOUT: Final = 200
+"""Milliseconds for which a step waits for the lock even at its deadline."""
 _WRITES: Final = (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE)
 _LOCKED: Final = (
     "SQLite has one writer at a time. Another transaction outlasted this connection's timeout, or"
@@ -79,6 +84,23 @@ def _begin(connection: sqlite3.Connection) -> None:
 def _end(connection: sqlite3.Connection, verb: str) -> None:
     if connection.in_transaction:
         _execute(connection, verb)
+
+
+def _abort(connection: sqlite3.Connection) -> None:
+    """Replace the transaction with an empty one, in which every write fails."""
+    is_aborted = True
+
+    # SQLite has no read-only transaction, and no call of the library follows that could undo a
+    # pragma. So the authorizer stays, and allows everything after the transaction's end.
+    def authorize(action: int, verb: str | None, *_: object) -> int:
+        nonlocal is_aborted
+        if action == sqlite3.SQLITE_TRANSACTION and verb != "BEGIN":
+            is_aborted = False
+        return sqlite3.SQLITE_DENY if is_aborted and action in _WRITES else sqlite3.SQLITE_OK
+
+    _execute(connection, "rollback")
+    _execute(connection, "begin")
+    connection.set_authorizer(authorize)
 
 
 def _check(connection: sqlite3.Connection) -> None:
@@ -153,14 +175,15 @@ class Sqlite(Portable):
         return "no such savepoint" in str(error)
 
     async def join_transaction(self, autocommit_text: str) -> None:
+        if self.wrapper is not None:  # after a step, the hook that sends BEGIN is due
+            await self.call(partial(begin_hooks.run_if_due, self.wrapper))
         await self._use(_check)
         if await self._use(lambda each: not each.in_transaction and _is_in_autocommit(each)):
             raise Misused(autocommit_text, reason="autocommit")
         await self._use(_begin)
 
     async def abort_transaction(self) -> None:
-        await self.run("rollback")
-        await self.run("begin")
+        await self._use(_abort)
 
     async def check_for_recovery(self) -> None:
         await self._use(_check)
@@ -169,18 +192,15 @@ class Sqlite(Portable):
 
     @asynccontextmanager
     async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:
-        """Leave the block without a transaction, and make its commits durable."""
+        """Leave the block without a transaction, make its commits durable, and limit its waits."""
         await self.check_for_recovery()
-        await self._use(lambda connection: _end(connection, "commit"))
-        level = _FULL
+        before: dict[str, int] = {}
         try:
-            ((level,),) = await self.run("pragma synchronous")
-            if level < _FULL:
-                await self.run(f"pragma synchronous = {_FULL}")
+            await self._use(lambda connection: _adjust(connection, expires_in, before))
             yield
         finally:
             with suppress(sqlite3.ProgrammingError, Misused):  # the connection is closed
-                await self._use(lambda connection: _restore(connection, level))
+                await self._use(lambda connection: _restore(connection, before))
 
     @asynccontextmanager
     async def alone(self, *, writes: bool) -> AsyncIterator[None]:
@@ -201,11 +221,10 @@ class Sqlite(Portable):
         with self.explaining():
             await self._use(_begin)
             progress = await super().lock_step(barrier, expires_in)
-        if await self._use(_is_in_autocommit):
-            # If SQLite rolls back by itself, `around_block` must reject the later writes. It only
-            # sees statements that are compiled, and a rollback of the schema has all compiled anew.
-            await self.run("create temp view raftcoord_step as select 1")
-            await self.run("drop view temp.raftcoord_step")
+        # If SQLite rolls back by itself, `around_block` must reject the later writes. It only sees
+        # statements that are compiled, and a rollback of the schema has all compiled anew.
+        await self.run("create temp view raftcoord_step as select 1")
+        await self.run("drop view temp.raftcoord_step")
         return progress
 
     @asynccontextmanager
@@ -247,11 +266,32 @@ class Sqlite(Portable):
         return PortableRecords(self)
 
 
-def _restore(connection: sqlite3.Connection, synchronous: int) -> None:
+def _adjust(
+    connection: sqlite3.Connection, expires_in: float | None, before: dict[str, int]
+) -> None:
+    """End the unused transaction of an idle connection, and set its pragmas for `stepping`.
+
+    Args:
+        before: receives the former value of each changed pragma. A cancelled caller would never
+            get a returned value.
+    """
+    _end(connection, "commit")
+    ((level,),) = _execute(connection, "pragma synchronous")
+    if level < _FULL:
+        before["synchronous"] = level
+        _execute(connection, f"pragma synchronous = {_FULL}")
+    if expires_in is not None:
+        ((timeout,),) = _execute(connection, "pragma busy_timeout")
+        before["busy_timeout"] = timeout
+        limit = math.ceil(min(max(expires_in * 1000, _MIN_TIMEOUT), timeout))
+        _execute(connection, f"pragma busy_timeout = {limit}")
+
+
+def _restore(connection: sqlite3.Connection, pragmas: dict[str, int]) -> None:
     """Roll back what is open, and return the connection to its state before `stepping`."""
     _end(connection, "rollback")
-    if synchronous < _FULL:
-        _execute(connection, f"pragma synchronous = {synchronous}")
+    for name, value in pragmas.items():
+        _execute(connection, f"pragma {name} = {value}")
     if _is_always_open(connection):
         _execute(connection, "begin")
 
