@@ -6,6 +6,7 @@ from raftcoord import arguments
 from raftcoord.client.runtime import imports
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import complete
+from raftcoord.contrib.sql.orms import begin_hooks
 from raftcoord.errors import Malformed
 
 _PACKAGES: Final = {
@@ -30,11 +31,13 @@ def setup(connection: Any) -> None:
     Raises:
         Misused: creating a table would commit your transaction, or the database is unsuitable.
     """
+    begin_hooks.connect(connection)
     complete(databases.blocking(connection, twin="async_setup").create_tables())
 
 
 async def async_setup(connection: Any) -> None:
     """Create the tables like `setup`, on a connection as for `async_fence`."""
+    await begin_hooks.async_connect(connection)
     db = await databases.asynchronous(connection, twin="setup")
     await db.create_tables()
 
