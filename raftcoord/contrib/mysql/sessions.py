@@ -288,7 +288,7 @@ class MySql(Portable):
         except Exception as error:
             if code_of(error) != codes.RECORD_CHANGED:
                 raise
-            await self.abort()
+            await (self.abort() if await self.in_transaction() else self.abort_without_savepoints())
             raise old_snapshot() from error
 
     @asynccontextmanager

@@ -30,9 +30,12 @@ from raftcoord.contrib.sql.operations.driver import (
     Rows,
     unusable,
 )
+from raftcoord.contrib.sql.orms.wrappers import require_rollback
 from raftcoord.errors import Malformed
 
 BLOCK: Final = "savepoint raftcoord_block"
+_ABORTED: Final = "savepoint raftcoord_aborted"
+"""Replaces `BLOCK` after a fence has failed. The block can then refuse, but not succeed."""
 MAX_KEY_BYTES: Final = 512
 """Width of MySQL's key columns. Without strict mode, it would truncate a longer value."""
 _FENCE_ROW: Final = "raftcoord_fences where kind = %s and name = %s"
@@ -76,7 +79,7 @@ class Portable(Driver):
 
     @abstractmethod
     async def abort_transaction(self) -> None:
-        """Roll back the user's transaction, and leave an empty one for the user to end."""
+        """Roll back the user's transaction, and leave one that rejects writes until it ends."""
 
     @abstractmethod
     async def check_for_recovery(self) -> None:
@@ -143,11 +146,25 @@ class Portable(Driver):
             self.django.set_rollback(True)
         elif nested is not None:
             await self.run(f"rollback to savepoint {nested._savepoint}")
-            nested.is_active = False  # SQLAlchemy rejects statements until its rollback()
+            require_rollback(nested, unusable("ended"))
         elif await self.has_savepoint(f"rollback to {BLOCK}"):
             await self.run(f"release {BLOCK}")
-        else:
+            await self.run(_ABORTED)
+        elif not await self.has_savepoint(f"rollback to {_ABORTED}"):
             await self.abort_transaction()
+
+    async def abort_without_savepoints(self) -> None:
+        """Do the same as `abort` after the database has rolled the whole transaction back."""
+        if self.django is not None and self.django.in_atomic_block:
+            # Each `atomic` without a savepoint passes the rollback on to the enclosing one.
+            self.django.savepoint_ids = [None] * len(self.django.savepoint_ids)
+            self.django.set_rollback(True)
+            return
+        nested = None if self.wrapper is None else self.wrapper.get_nested_transaction()
+        while nested is not None:
+            nested.is_active = False  # its rollback() then sends no statement
+            nested = nested._previous_nested
+        await self.abort_transaction()
 
     async def has_savepoint(self, statement: str) -> bool:
         """Execute a statement that names a savepoint, and return whether that existed."""
@@ -201,7 +218,9 @@ class Portable(Driver):
         try:
             yield
         except Discard:  # after any other exception, the whole transaction is rolled back
-            await self.has_savepoint(f"rollback to {BLOCK}")
+            is_undone = await self.has_savepoint(f"rollback to {BLOCK}")
+            if not is_undone and await self.has_savepoint(f"rollback to {_ABORTED}"):
+                await self.run(BLOCK)
             raise
         except Exception as error:
             if self.is_lost_savepoint(error):  # one of SQLAlchemy's
