@@ -7,9 +7,8 @@ import pytest
 from msgspec.structs import replace
 from sqlalchemy import NullPool, create_engine, event, text
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
-from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.orm import scoped_session, sessionmaker
 
-from raftcoord.client import Misused
 from raftcoord.contrib import postgres
 from tests.cluster.harness import wait_for
 from tests.contrib.sagas.helpers import DO, STOCK, url
@@ -119,41 +118,6 @@ def test_the_hook_runs_again_after_a_serialization_failure(server, db, driver, h
 
     server.do(postgres.SETUP)
     assert (asyncio.run(main()), len(calls)) == ((False, "shop"), 1)
-
-
-@pytest.mark.parametrize("savepoint", [False, True])
-@pytest.mark.parametrize("hook", HOOKS)
-def test_a_session_with_earlier_work_is_rejected_and_keeps_it(server, savepoint, hook):
-    async def main():
-        async with service(server, "psycopg", hook) as db:
-            await db.work("earlier")
-            if savepoint:
-                db.connection.begin_nested()
-            with pytest.raises(Misused, match="has a transaction already"):
-                async with db.step(DO):
-                    pass
-
-    asyncio.run(main())
-    assert effects(server) == {STOCK: "earlier"}
-
-
-@pytest.mark.parametrize("source", ["checkout hook", "bound connection"])
-def test_other_sql_is_not_undone_with_the_hook_of_an_engine(server, source):
-    def work(connection, *_):
-        connection.cursor().execute("insert into effects values (default, 0, 'stock', 'earlier')")
-
-    engine = create_engine(url(server, "psycopg"), poolclass=NullPool)
-    event.listen(engine, "begin", set_tenant)
-    with engine.connect() as connection:
-        if source == "checkout hook":
-            event.listen(engine, "checkout", work)
-        else:
-            work(connection.connection)
-        with Session(engine if source == "checkout hook" else connection) as session:
-            with pytest.raises(Misused, match="has a transaction"), postgres.step(session, DO):
-                pass
-            session.commit()
-    assert effects(server) == {STOCK: "earlier"}
 
 
 @pytest.mark.parametrize("hook", HOOKS)

@@ -1,4 +1,4 @@
-"""Steps and the outbox keep the same promises with every driver."""
+"""What is special about PostgreSQL's drivers. `tests.contrib.sql` has the common cases."""
 
 import asyncio
 import subprocess
@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
-from raftcoord.client import Client, Message, Misused
+from raftcoord.client import Client, Misused
 from raftcoord.contrib import postgres
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
@@ -22,7 +22,6 @@ from tests.contrib.sagas.participants import effects, listening
 from tests.contrib.sagas.services import DRIVERS, MAIL, Service, connect_asyncpg, service
 from tests.contrib.servers import USER, Bouncer, Server
 
-UNDO = replace(DO, decision="abort")
 MODES = [*DRIVERS, *(f"{name} autocommit" for name in DRIVERS if name != "asyncpg")]
 
 
@@ -40,12 +39,10 @@ def using(server: Server, mode: str) -> Callable[..., Any]:
     return run
 
 
-async def apply(db: Service, message: Message = DO, *, refuses: bool = False) -> tuple[int, bytes]:
-    async with db.step(message) as step:
-        await db.work("undo" if step.undo else "do" if step.do else "unconditional")
+async def apply(db: Service) -> tuple[int, bytes]:
+    async with db.step(DO) as step:
+        await db.work("do" if step.do else "unconditional")
         await db.send()
-        if refuses:
-            step.refuse("sold out")
         step.result = "ä"
     return step.response.status, step.response.body
 
@@ -55,27 +52,15 @@ def messages(server: Server) -> int:
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_each_request_takes_effect_once(server: Server, using: Callable[..., Any]) -> None:
-    async def work(db: Service) -> list[tuple[int, bytes]]:
-        refusals = [await apply(db, replace(DO, uid="2"), refuses=flag) for flag in (True, False)]
-        return refusals + [await apply(db, message) for message in (DO, DO, UNDO, UNDO, DO)]
-
-    result = rb'"\u00e4"'
-    assert using(work) == [(409, b'"sold out"')] * 2 + [(200, result)] * 4 + [(409, result)]
-    assert (effects(server), messages(server)) == ({STOCK: "do undo"}, 2)
-
-
-@pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("fault", ["raises", "caught", "rollback"])
-def test_a_failed_block_is_repeated(server: Server, using: Callable[..., Any], fault: str) -> None:
+def test_a_block_that_catches_an_error_is_repeated(
+    server: Server, using: Callable[..., Any]
+) -> None:
     async def fail(db: Service) -> None:
-        with pytest.raises(Exception, match=r"(?i)planned|transaction|savepoint"):
+        with pytest.raises(Exception, match=r"(?i)transaction|savepoint"):
             async with db.step(DO) as step:
                 await db.work("failed")
-                if fault == "raises":
-                    raise KeyError("planned")
                 with suppress(Exception):
-                    await db.execute(fault)
+                    await db.execute("wrong")
         with pytest.raises(Misused, match="has not committed"):
             _ = step.response
 
@@ -153,22 +138,6 @@ def test_missing_rights_come_with_advice(server: Server, using: Callable[..., An
             using(apply, user="app")
         server.do(caught.value.detail.split("`")[1])
     assert using(apply, user="app")[0] == 200
-
-
-@pytest.mark.parametrize("mode", [mode for mode in MODES if "sqlalchemy" in mode])
-@pytest.mark.parametrize("ending", ["commit", "rollback"])
-def test_a_session_cannot_end_the_transaction(
-    server: Server, using: Callable[..., Any], ending: str
-) -> None:
-    async def end(db: Service) -> None:
-        async with db.step(DO):
-            await db.work("early")
-            await db.finish(getattr(db.connection, ending)())
-            await db.work("late")
-
-    with pytest.raises(Misused, match="do not commit or roll back"):
-        using(end)
-    assert (using(apply)[0], effects(server)) == (200, {STOCK: "do"})
 
 
 def on_one_pooled_connection(server: Server, work: Callable[..., Awaitable[None]]) -> None:
@@ -255,18 +224,3 @@ def test_an_asyncpg_endpoint_closes_its_connections(
     with listening(lambda *request: asyncio.run(endpoint.async_respond(*request))) as url:
         assert raftcoord_client.saga({"stock": url}).wait(30, until="finished") == "commit"
     assert ([db.is_closed() for db in opened], effects(server)) == ([True], {STOCK: "do"})
-
-
-def test_psycopg_3_is_not_needed(server: Server) -> None:
-    program = f"""
-import sys
-sys.modules["psycopg"] = None
-import psycopg2
-from raftcoord.client import Message
-from raftcoord.contrib import postgres
-db = psycopg2.connect({server.dsn!r})
-with postgres.step(db, Message("test", 1, "stock")):
-    postgres.send(db, {MAIL!r})
-"""
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
-    assert messages(server) == 1

@@ -13,9 +13,11 @@ from typing import Any
 import pytest
 
 from raftcoord.client import Client
+from raftcoord.contrib import sql
 from tests.contrib import mysql_server, servers
 from tests.contrib.sql.banks import Bank
 from tests.contrib.sql.databases import KINDS, Database, MySql, Postgres, Sqlite
+from tests.contrib.sql.programs import MYSQL, Rivals
 
 
 @pytest.fixture(scope="session")
@@ -55,3 +57,19 @@ def database(request: pytest.FixtureRequest, new_database: Callable[..., Any]) -
 def bank(database: Database, new_database: Callable[..., Any], raftcoord_client: Client) -> Bank:
     """Provide an account in `database`, one in PostgreSQL, and a new cluster."""
     return Bank(database, new_database, raftcoord_client)
+
+
+@pytest.fixture
+def tables(database: Database) -> None:
+    """Create the table `effects`, and the library's tables where a fence cannot create them."""
+    database.do("create table effects (action varchar(100))")
+    if database.kind in MYSQL:
+        with closing(database.connect()) as connection:
+            sql.setup(connection)
+
+
+@pytest.fixture
+def rivals(database: Database) -> Iterator[Rivals]:
+    """Provide threads that wait for the test's locks."""
+    with closing(Rivals(database)) as made:
+        yield made

@@ -5,28 +5,26 @@ from contextlib import asynccontextmanager, suppress
 from itertools import count
 
 import asyncpg
-import psycopg
 import pytest
 from msgspec.structs import replace
-from sqlalchemy import text
-from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from raftcoord.contrib import postgres
-from tests.contrib.sagas.helpers import DO, url
-from tests.contrib.sagas.services import MAIL
-from tests.contrib.servers import USER
+from raftcoord.contrib import sql
+from tests.contrib.sql.databases import execute, through
+from tests.contrib.sql.programs import DO, MAIL, Program, count_rows, effects, insert
 
-MODES = [
-    "asyncpg",
-    "psycopg",
+pytestmark = pytest.mark.usefixtures("tables")
+ON_SERVERS = (
     *(
-        f"{driver} {kind}"
-        for driver in ("asyncpg", "psycopg")
-        for kind in ("session", "connection")
+        f"postgres {driver} {wrapper}"
+        for driver in ("asyncpg", "psycopg_async")
+        for wrapper in ("", "session", "connection")
     ),
-    "asyncpg autocommit",
-]
+    "postgres asyncpg session autocommit",
+    *("mysql asyncmy", "mariadb asyncmy session", "mariadb aiomysql"),
+    *("mysql aiomysql connection", "mariadb aiomysql session autocommit"),
+)
 
 
 class Base(DeclarativeBase):
@@ -35,37 +33,23 @@ class Base(DeclarativeBase):
 
 class Effect(Base):
     __tablename__ = "effects"
-    id: Mapped[int] = mapped_column(primary_key=True)
-    action: Mapped[str]
+    action: Mapped[str] = mapped_column(primary_key=True)
 
 
 @asynccontextmanager
-async def pool(server, mode):
+async def pool(database, variant):
     """Yield a function that returns a context manager for one request's connection or session."""
-
-    @asynccontextmanager
-    async def connect_psycopg():
-        async with await psycopg.AsyncConnection.connect(server.dsn) as connection:
-            yield connection
-
-    driver, _, kind = mode.partition(" ")
-    if mode == "psycopg":
-        yield connect_psycopg
-    elif mode == "asyncpg":
-        address = {"host": str(server.folder), "user": USER, "database": "postgres"}
-        async with asyncpg.create_pool(min_size=1, max_size=1, **address) as made:
-            yield made.acquire
-    else:
-        level = "AUTOCOMMIT" if kind == "autocommit" else None
-        engine = create_async_engine(url(server, driver), pool_size=1, isolation_level=level)
+    if "session" in variant or "connection" in variant:
+        engine = database.engine(variant)
         try:
-            yield engine.begin if kind == "connection" else async_sessionmaker(engine).begin
+            yield engine.begin if "connection" in variant else async_sessionmaker(engine).begin
         finally:
             await engine.dispose()
-
-
-async def execute(db, query):
-    await db.execute(text(query) if "sqlalchemy" in type(db).__module__ else query)
+    elif variant.strip() == "asyncpg":
+        async with asyncpg.create_pool(database.url(), min_size=1, max_size=1) as made:
+            yield made.acquire
+    else:
+        yield lambda: database.async_open(variant)
 
 
 class CancelledAt:
@@ -89,33 +73,38 @@ class CancelledAt:
                 resume, value = self._coroutine.throw, error
 
 
-@pytest.mark.parametrize("mode", MODES)
-def test_a_timeout_during_a_statement_raises_timeout_error(server, mode):
+@through(*ON_SERVERS)
+def test_a_timeout_during_a_statement_raises_timeout_error(database, variant):
     async def main():
-        async with pool(server, mode) as connect:
+        async with pool(database, variant) as connect:
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(None) as limit, connect() as db:
-                    async with postgres.async_step(db, DO):
+                    async with sql.async_step(db, DO):
                         limit.reschedule(asyncio.get_running_loop().time() + 0.05)
-                        await execute(db, "select pg_sleep(60)")
-            async with connect() as db, postgres.async_step(db, DO) as step:
+                        await Program(db, variant).execute("delete from effects")
+            blocker.rollback()
+            async with connect() as db, sql.async_step(db, DO) as step:
                 assert step.do
 
+    database.do(insert("locked"))
+    blocker = database.connect()
+    execute(blocker, "delete from effects")
     asyncio.run(main())
+    assert effects(database) == ["locked"]
 
 
-@pytest.mark.parametrize("mode", MODES)
+@through(*ON_SERVERS, "sqlite aiosqlite", "sqlite aiosqlite session")
 @pytest.mark.parametrize(("refuses", "times"), [(False, 1), (True, 2)])
-def test_cancellation_at_every_await(server, mode, refuses, times):
+def test_cancellation_at_every_await(database, variant, refuses, times):
     """The request is then repeated on the same pool, and takes effect once."""
 
     async def request(connect, number, *, cancel_at=()):
         async def apply():
             if isinstance(db, AsyncSession):
                 db.add(Effect(action="flushed"))
-            async with postgres.async_step(db, replace(DO, uid=str(number))) as step:
-                await execute(db, f"insert into effects (number) values ({number})")
-                await postgres.async_send(db, MAIL)
+            async with sql.async_step(db, replace(DO, uid=str(number))) as step:
+                await Program(db, variant).work(str(number))
+                await sql.async_send(db, MAIL)
                 if refuses:
                     step.refuse()
 
@@ -123,7 +112,7 @@ def test_cancellation_at_every_await(server, mode, refuses, times):
             await CancelledAt(apply(), cancel_at)
 
     async def main():
-        async with pool(server, mode) as connect:
+        async with pool(database, variant) as connect:
             for number in count():
                 cancel_at = range(number, number + times)
                 task = asyncio.create_task(request(connect, number, cancel_at=cancel_at))
@@ -135,22 +124,26 @@ def test_cancellation_at_every_await(server, mode, refuses, times):
                 await request(connect, number)
         return number + 1
 
-    server.do(postgres.SETUP)
+    sql.setup(database.connect())
     requests = asyncio.run(main())
     assert requests > 3
-    done = server.do("select number from effects where number is not null order by 1")
-    assert done == ([] if refuses else [(number,) for number in range(requests)])
-    assert server.do("select count(*) from raftcoord.outbox") == [(len(done),)]
+    done = sorted(int(action) for action in effects(database) if action != "flushed")
+    assert done == ([] if refuses else list(range(requests)))
+    assert count_rows(database, "outbox") == len(done)
 
 
-@pytest.mark.parametrize("mode", MODES)
-def test_a_lost_connection_does_not_replace_the_exception_of_the_block(server, mode):
+@through(*ON_SERVERS)
+def test_a_lost_connection_does_not_replace_the_exception_of_the_block(database, variant):
+    kill = "kill connection_id()"
+    if database.kind == "postgres":
+        kill = "select pg_terminate_backend(pg_backend_pid())"
+
     async def main():
-        async with pool(server, mode) as connect:
+        async with pool(database, variant) as connect:
             with pytest.raises(KeyError):
-                async with connect() as db, postgres.async_step(db, DO):
+                async with connect() as db, sql.async_step(db, DO):
                     with suppress(Exception):
-                        await execute(db, "select pg_terminate_backend(pg_backend_pid())")
+                        await Program(db, variant).execute(kill)
                     raise KeyError
 
     asyncio.run(main())

@@ -5,12 +5,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-import psycopg
 import pytest
 from msgspec.structs import replace
-from sqlalchemy import Engine, NullPool, create_engine, event
+from sqlalchemy import Engine, event
 from sqlalchemy.exc import IntegrityError
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import (
     DeclarativeBase,
     Mapped,
@@ -21,12 +19,12 @@ from sqlalchemy.orm import (
 )
 
 from raftcoord.client import Client, Message, Misused
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 from raftcoord.errors import TransactionDecided
-from tests.contrib.servers import Server
+from tests.contrib.sql.databases import Database, on
+from tests.contrib.sql.programs import MAIL, SERVERS, count_rows
 
 DO = Message("test", 1, "bank", ask="in_order", uid="1-a")
-MAIL = {"mail": "https://mail.example/"}
 BEFORE, AFTER = [(1, 100), (2, 100)], [(1, 70), (3, 30)]
 
 
@@ -41,19 +39,17 @@ class Account(Base):
 
 
 @pytest.fixture
-def engine(preparing: Server) -> Iterator[Engine]:
-    preparing.do(
-        f"drop schema if exists raftcoord cascade; {postgres.SETUP} drop table if exists accounts;"
-        " create table accounts (id int primary key, balance int);"
-        " insert into accounts values (1, 100), (2, 100)"
+def engine(database: Database) -> Engine:
+    database.do(
+        "create table accounts (id int primary key, balance int)",
+        "insert into accounts values (1, 100), (2, 100)",
     )
-    made = create_engine("postgresql+psycopg://", creator=preparing.connect)
-    yield made
-    made.dispose()
+    sql.setup(database.connect())
+    return database.engine()
 
 
-def accounts(server: Server) -> list[tuple[int, int]]:
-    return server.do("select * from accounts order by id")
+def accounts(database: Database) -> list[tuple[int, int]]:
+    return database.do("select * from accounts order by id")
 
 
 def change(session: Any) -> None:
@@ -84,44 +80,44 @@ def opened(engine: Engine, kind: str) -> Iterator[tuple[Any, Any]]:
 
 
 @pytest.mark.parametrize("kind", ["session", "scoped", "connection", "driver", "bound"])
-def test_only_a_step_with_work_changes_rows(preparing: Server, engine: Engine, kind: str) -> None:
-    def request(message: Message, end: Callable[[postgres.Step], object] = id) -> None:
+def test_only_a_step_with_work_changes_rows(database: Database, engine: Engine, kind: str) -> None:
+    def request(message: Message, end: Callable[[sql.Step], object] = id) -> None:
         with opened(engine, kind) as (session, argument), suppress(KeyError):
-            with postgres.step(argument, message) as step:
-                postgres.send(argument, MAIL)
+            with sql.step(argument, message) as step:
+                sql.send(argument, MAIL)
                 change(session)
                 end(step)
 
-    def fail(step: postgres.Step) -> None:
+    def fail(step: sql.Step) -> None:
         raise KeyError
 
-    request(replace(DO, uid="refused"), postgres.Step.refuse)
+    request(replace(DO, uid="refused"), sql.Step.refuse)
     request(replace(DO, uid="never done", decision="abort"))
     request(DO, fail)
-    assert accounts(preparing) == BEFORE
+    assert accounts(database) == BEFORE
     for _ in range(2):
         request(DO)
-    assert accounts(preparing) == AFTER
-    assert preparing.do("select count(*) from raftcoord.outbox") == [(1,)]
+    assert accounts(database) == AFTER
+    assert count_rows(database, "outbox") == 1
 
 
-def test_unflushed_changes_commit_with_the_barrier_row(preparing: Server, engine: Engine) -> None:
+def test_unflushed_changes_commit_with_the_barrier_row(database: Database, engine: Engine) -> None:
     seen = []
     with Session(engine) as session:
-        event.listen(session, "after_commit", lambda _: seen.append(accounts(preparing)))
-        with postgres.step(session.connection(), DO):
+        event.listen(session, "after_commit", lambda _: seen.append(accounts(database)))
+        with sql.step(session.connection(), DO):
             change(session)
-        assert (accounts(preparing), seen) == (AFTER, [])
+        assert (accounts(database), seen) == (AFTER, [])
         session.commit()
     assert seen == [AFTER]
 
 
-def test_a_session_is_usable_after_a_refusal(preparing: Server, engine: Engine) -> None:
+def test_a_session_is_usable_after_a_refusal(database: Database, engine: Engine) -> None:
     calls = []
     with Session(engine) as session, session.begin():
         event.listen(session, "after_commit", lambda _: calls.append("earlier"))
         session.add(Account(id=4, balance=0))
-        with postgres.step(session.connection(), DO) as step:
+        with sql.step(session.connection(), DO) as step:
             account = session.get_one(Account, 1)
             change(session)
             session.flush()
@@ -130,14 +126,14 @@ def test_a_session_is_usable_after_a_refusal(preparing: Server, engine: Engine) 
                 step.refuse("no")
             account.balance, step.result = 0, "yes"
         account.balance += 1
-    assert (accounts(preparing), calls) == ([(1, 101), (2, 100)], ["earlier"])
+    assert (accounts(database), calls) == ([(1, 101), (2, 100)], ["earlier"])
     assert (step.response.status, step.response.body) == (409, b'"no"')
 
 
-def test_a_failed_flush_can_be_refused_but_not_ignored(preparing: Server, engine: Engine) -> None:
-    def request(on_conflict: Callable[[postgres.Step], object]) -> int:
+def test_a_failed_flush_can_be_refused_but_not_ignored(database: Database, engine: Engine) -> None:
+    def request(on_conflict: Callable[[sql.Step], object]) -> int:
         with opened(engine, "connection") as (session, connection):
-            with postgres.step(connection, DO) as step:
+            with sql.step(connection, DO) as step:
                 change(session)
                 session.flush()
                 session.add(Account(id=1, balance=0))
@@ -149,58 +145,56 @@ def test_a_failed_flush_can_be_refused_but_not_ignored(preparing: Server, engine
 
     with pytest.raises(Misused, match="session was rolled back"):
         request(id)
-    assert (request(postgres.Step.refuse), accounts(preparing)) == (409, BEFORE)
+    assert (request(sql.Step.refuse), accounts(database)) == (409, BEFORE)
 
 
-def test_a_refusal_leaves_other_sessions_alone(preparing: Server, engine: Engine) -> None:
+@on(*SERVERS)
+def test_a_refusal_leaves_other_sessions_alone(database: Database, engine: Engine) -> None:
     with Session(engine) as other, other.begin():
         change(other)
-        with Session(engine) as session, postgres.step(session, DO) as step:
+        with Session(engine) as session, sql.step(session, DO) as step:
             step.refuse()
-    assert accounts(preparing) == AFTER
+    assert accounts(database) == AFTER
 
 
 @pytest.mark.parametrize("kind", ["session", "connection", "driver"])
-def test_asynchronous_sessions(preparing: Server, engine: Engine, kind: str) -> None:
+def test_asynchronous_sessions(database: Database, engine: Engine, kind: str) -> None:
     async def request(message: Message) -> int:
-        engine = create_async_engine(
-            "postgresql+psycopg://",
-            async_creator=lambda: psycopg.AsyncConnection.connect(preparing.dsn),
-            poolclass=NullPool,
-        )
-        async with AsyncSession(engine) as session, session.begin():
+        variant = "psycopg_async session" if database.kind == "postgres" else "async session"
+        async with database.async_open(variant) as session, session.begin():
             connection = await session.connection()
             driver = (await connection.get_raw_connection()).driver_connection
             argument = {"session": session, "connection": connection, "driver": driver}[kind]
-            async with postgres.async_step(argument, message) as step:
-                await postgres.async_send(argument, MAIL)
+            async with sql.async_step(argument, message) as step:
+                await sql.async_send(argument, MAIL)
                 await session.run_sync(change)
                 if message is not DO:
                     step.refuse()
         return step.response.status
 
-    assert (asyncio.run(request(replace(DO, uid="2"))), accounts(preparing)) == (409, BEFORE)
+    assert (asyncio.run(request(replace(DO, uid="2"))), accounts(database)) == (409, BEFORE)
     assert [asyncio.run(request(DO)) for _ in range(2)] == [200, 200]
-    assert accounts(preparing) == AFTER
-    assert preparing.do("select count(*) from raftcoord.outbox") == [(1,)]
+    assert accounts(database) == AFTER
+    assert count_rows(database, "outbox") == 1
 
 
+@on(*SERVERS)
 @pytest.mark.parametrize("kind", ["session", "connection"])
 def test_two_phase_commit_includes_unflushed_changes(
-    preparing: Server, engine: Engine, raftcoord_client: Client, kind: str
+    database: Database, engine: Engine, raftcoord_client: Client, kind: str
 ) -> None:
     client = raftcoord_client
     with opened(engine, kind) as (session, bank), pytest.raises(KeyError):
-        with postgres.transaction(client, {"bank": bank}):
+        with sql.transaction(client, {"bank": bank}):
             change(session)
             raise KeyError
     begun = client.tcc({"bank": None})
     with opened(engine, kind) as (session, bank), pytest.raises(TransactionDecided):
-        with postgres.branch(client, begun.id, "bank", bank):
+        with sql.branch(client, begun.id, "bank", bank):
             change(session)
             begun.rollback()
-    assert accounts(preparing) == BEFORE
+    assert accounts(database) == BEFORE
     with opened(engine, kind) as (session, bank):
-        with postgres.transaction(client, {"bank": bank}):
+        with sql.transaction(client, {"bank": bank}):
             change(session)
-        assert accounts(preparing) == AFTER
+        assert accounts(database) == AFTER

@@ -9,34 +9,39 @@ from contextlib import suppress
 from decimal import Decimal
 from typing import Any
 
-import psycopg
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
-from psycopg import Connection
 
 from raftcoord.client import AsyncClient, Client, Malformed, Message, Saga, StepRefused
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 from raftcoord.server.saga_callbacks.messages import sign
 from raftcoord.testing import MemoryCluster
-from tests.contrib.sagas.participants import INSERT, apply, effects
-from tests.contrib.servers import Server
+from tests.contrib.sql.databases import Database, execute, is_async, on, through
+from tests.contrib.sql.programs import Program, apply, effects, insert
 
+pytestmark = pytest.mark.usefixtures("tables")
 SECRET = b"s" * 16
-ENDINGS: dict[str, Callable[[postgres.Step], object]] = {
+ENDINGS: dict[str, Callable[[sql.Step], object]] = {
     "nothing": lambda step: None,
     "a result": lambda step: {"left": 3},
-    "a success": lambda step: postgres.StepResponse(200, b"1"),
+    "a success": lambda step: sql.StepResponse(200, b"1"),
     "an exception": lambda step: 1 / 0,
 }
 
 
+@pytest.fixture
+def db(database: Database) -> Any:
+    return database.connect()
+
+
+@on("sqlite")
 @pytest.mark.parametrize("ending", ENDINGS)
 def test_a_refused_step_votes_abort(
-    server: Server, db: Connection, raftcoord_client: Client, ending: str
+    database: Database, db: Any, raftcoord_client: Client, ending: str
 ) -> None:
     def pay(message: Message) -> object:
-        with postgres.step(db, message) as step:
+        with sql.step(db, message) as step:
             step.refuse("no money")
         return ENDINGS[ending](step)
 
@@ -46,17 +51,15 @@ def test_a_refused_step_votes_abort(
         order.step(lambda message: pool.submit(pay, message).result(), name="pay")
         run = order.run(raftcoord_client, wait=0)
     assert (run.decision, run.results["pay"]) == ("abort", "no money")
-    assert effects(server) == {(0, "stock"): "do undo"}
+    assert effects(database) == ["do", "undo"]
 
 
-def test_a_recorded_refusal_is_repeated_after_a_crash(
-    db: Connection, raftcoord_client: Client
-) -> None:
+def test_a_recorded_refusal_is_repeated_after_a_crash(db: Any, raftcoord_client: Client) -> None:
     order, attempts = Saga("order"), []
 
     @order.step
     def pay(message: Message) -> None:
-        with postgres.step(db, message) as step:
+        with sql.step(db, message) as step:
             attempts.append(step.do)
             if step.do:
                 step.refuse("no money")
@@ -70,32 +73,32 @@ def test_a_recorded_refusal_is_repeated_after_a_crash(
 
 
 def test_a_refusal_after_the_block_has_the_work_undone(
-    server: Server, db: Connection, raftcoord_client: Client
+    database: Database, db: Any, raftcoord_client: Client
 ) -> None:
     order = Saga("order")
 
     @order.step
     def pay(message: Message) -> None:
-        with postgres.step(db, message) as step:
-            db.execute(INSERT, (0, "pay", "do"))
+        with sql.step(db, message) as step:
+            execute(db, insert("do"))
         with suppress(Exception):
             step.refuse()
 
     pay.undo(lambda message: apply(db, message))
     assert order.run(raftcoord_client).decision == "abort"
-    assert effects(server) == {(0, "pay"): "do undo"}
+    assert effects(database) == ["do", "undo"]
 
 
 def test_a_refusal_aborts_only_its_own_run(
-    server: Server, raftcoord_cluster: MemoryCluster
+    database: Database, raftcoord_cluster: MemoryCluster
 ) -> None:
     order, both_ran = Saga("order"), asyncio.Barrier(2)
 
     @order.step
     async def pay(message: Message) -> None:
         await both_ran.wait()
-        async with await psycopg.AsyncConnection.connect(server.dsn) as db:
-            async with postgres.async_step(db, message) as step:
+        async with database.async_open() as db:
+            async with sql.async_step(db, message) as step:
                 if message.meta["refuses"]:
                     step.refuse()
         await both_ran.wait()
@@ -108,7 +111,7 @@ def test_a_refusal_aborts_only_its_own_run(
     assert asyncio.run(main()) == ["abort", "commit"]
 
 
-def work(step: postgres.Step) -> object:
+def work(step: sql.Step) -> object:
     step.result = "done"
     if step.message.participant == "refuses":
         step.refuse("sold out")
@@ -117,16 +120,22 @@ def work(step: postgres.Step) -> object:
     return ("sold out", 409) if step.message.participant == "returns" else None
 
 
-@pytest.mark.parametrize("is_async", [False, True])
-def test_an_endpoint_builds_the_response(server: Server, is_async: bool) -> None:
-    @postgres.participant(server.connect, secret=SECRET)
-    def blocking(db: Connection, step: postgres.Step) -> object:
-        db.execute(INSERT, (0, step.message.participant, "do"))
+@through(
+    *("postgres", "postgres psycopg_async", "mysql", "mysql asyncmy", "mariadb aiomysql"),
+    *("mariadb mysqldb", "mariadb mysqlconnector pool", "mariadb session"),
+    *("sqlite", "sqlite aiosqlite"),
+)
+def test_an_endpoint_builds_the_response(database: Database, variant: str) -> None:
+    """`connect` returns what the driver's function of that name returns."""
+
+    @sql.participant(lambda: database.connect(variant), secret=SECRET)
+    def blocking(db: Any, step: sql.Step) -> object:
+        execute(db, insert(step.message.participant))
         return work(step)
 
-    @postgres.participant(lambda: psycopg.AsyncConnection.connect(server.dsn), secret=SECRET)
-    async def awaited(db: psycopg.AsyncConnection, step: postgres.Step) -> object:
-        await db.execute(INSERT, (0, step.message.participant, "do"))
+    @sql.participant(lambda: database._connect(variant, autocommit=False), secret=SECRET)
+    async def awaited(db: Any, step: sql.Step) -> object:
+        await Program(db, variant).work(step.message.participant)
         return work(step)
 
     async def post(browser: Any, name: str, secret: bytes = SECRET) -> tuple[int, str]:
@@ -136,7 +145,7 @@ def test_an_endpoint_builds_the_response(server: Server, is_async: bool) -> None
 
     async def main() -> None:
         app = web.Application()
-        app.router.add_post("/", (awaited if is_async else blocking).aiohttp())
+        app.router.add_post("/", (awaited if is_async(variant) else blocking).aiohttp())
         async with TestClient(TestServer(app)) as browser:
             for _ in range(2):
                 assert await post(browser, "works") == (200, '"done"')
@@ -146,22 +155,24 @@ def test_an_endpoint_builds_the_response(server: Server, is_async: bool) -> None
             assert (await post(browser, "unsigned", b"x" * 16))[0] == 401
 
     asyncio.run(main())
-    assert effects(server) == {(0, "works"): "do"}
+    assert effects(database) == ["works"]
 
 
-def test_an_endpoint_checks_its_arguments_at_once(server: Server, db: Connection) -> None:
+@on("postgres", "mariadb", "sqlite")
+def test_an_endpoint_checks_its_arguments_at_once(database: Database, db: Any) -> None:
     with pytest.raises(Malformed, match="requests cannot share one Connection"):
-        postgres.participant(db, secret=SECRET)
+        sql.participant(db, secret=SECRET)
     with pytest.raises(Malformed, match="secret must be"):
-        postgres.participant(server.connect, secret="")
+        sql.participant(database.connect, secret="")
 
 
+@on("sqlite")
 @pytest.mark.filterwarnings("error")
 def test_a_converted_result_commits_although_warnings_are_errors(
-    db: Connection, raftcoord_client: Client, caplog: pytest.LogCaptureFixture
+    db: Any, raftcoord_client: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
-    def pay(message: Message) -> postgres.StepResponse:
-        with postgres.step(db, message) as step:
+    def pay(message: Message) -> sql.StepResponse:
+        with sql.step(db, message) as step:
             step.result = {"total": Decimal("20")}
         return step.response
 
