@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 from random import Random
@@ -73,6 +74,27 @@ SMALL = {
 """Limits small enough for random logs to reach."""
 
 
+@cache  # this build gets the same input in the test of each release
+def replay(build: Path, limits_and_logs: str) -> str:
+    """Return the output of `replay.py` with the packages in a folder."""
+    return subprocess.run(
+        [sys.executable, REPLAY],
+        input=limits_and_logs,
+        env={**os.environ, "PYTHONPATH": str(build), "PYTHONSAFEPATH": "1"},
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=True,
+    ).stdout
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _clear_caches() -> Iterator[None]:
+    yield
+    for function in replay, saga_log, budget_log:
+        function.cache_clear()
+
+
 def states(release: Release, logs: list[list[Entry]], **changed: int) -> list[list[str]]:
     """Return the states and events that a release and this build get from each log.
 
@@ -86,15 +108,7 @@ def states(release: Release, logs: list[list[Entry]], **changed: int) -> list[li
         for log in logs
     ]
     return [
-        subprocess.run(
-            [sys.executable, REPLAY],
-            input="\n".join([json.dumps(limits), *lines, ""]),
-            env={**os.environ, "PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"},
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=True,
-        ).stdout.splitlines()
+        replay(folder, "\n".join([json.dumps(limits), *lines, ""])).splitlines()
         for folder, limits in ((released_build(release), released), (REPLAY.parents[3], renamed))
     ]
 
@@ -258,6 +272,7 @@ def test_random_logs_leave_the_same_state(
     assert old == new
 
 
+@cache
 def saga_log(seed: int, level: int) -> list[Entry]:
     """Return a random log of sagas and dtm transactions."""
     random, driver = Random(seed), Driver()
@@ -279,6 +294,7 @@ def test_random_sagas_leave_the_same_state(release: Release, level: int) -> None
     assert old == new
 
 
+@cache
 def budget_log(seed: int, level: int) -> list[Entry]:
     """Return a random log of a new cluster that fills its budget, partly with idempotency keys.
 
