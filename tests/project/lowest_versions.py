@@ -91,7 +91,8 @@ QUICK = ("-m", "not slow", "-n", "3", "--dist", "loadfile")
 RUNS = (
     (*QUICK, *DEPENDENCY_TESTS, *PYTHON_TESTS),
     (
-        *("-n", "2", "--dist", "loadfile", "-k", "not killed and not crontab and not commands_of"),
+        # One file takes 9/10 of the time and mostly waits, so the workers share its tests.
+        *("-n", "3", "--dist", "load", "-k", "not killed and not crontab and not commands_of"),
         *INSTALLING_TESTS,
     ),
 )
