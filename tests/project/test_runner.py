@@ -12,7 +12,13 @@ from tests import debian
 from tests.debian import program
 from tests.project.runner import ALL, FAILED_CHECKS, INSTALL, ROOT, pytest_arguments
 from tests.project.skips import FORBID_SKIPS
-from tests.project.tiers import FULL_ONLY, QUICK_EXCEPTIONS
+from tests.project.tiers import (
+    COMPUTING,
+    COMPUTING_EXCEPTIONS,
+    FULL_ONLY,
+    LONG_FILES,
+    QUICK_EXCEPTIONS,
+)
 
 PROGRAM = """
 import sys
@@ -54,7 +60,9 @@ def test_arguments_select_a_tier(line: str, selection: str) -> None:
     assert not {"--fast", "--all", "--slow"} & set(arguments)
 
 
-@pytest.mark.parametrize("name", [*FULL_ONLY, *QUICK_EXCEPTIONS])
+@pytest.mark.parametrize(
+    "name", sorted({*FULL_ONLY, *QUICK_EXCEPTIONS, *COMPUTING, *COMPUTING_EXCEPTIONS, *LONG_FILES})
+)
 def test_tiers_name_existing_tests(name: str) -> None:
     path, _, function = name.partition("::")
     assert (ROOT / path).exists()

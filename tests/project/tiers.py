@@ -2,6 +2,8 @@
 
 A test is quick unless it is marked `slow` or lies in one of `FULL_ONLY`. A quick test cannot
 install anything, so a test in the wrong tier fails even where its program is present.
+
+They also give the mark `computing`, and set the order in which the full build runs the files.
 """
 
 from __future__ import annotations
@@ -52,6 +54,25 @@ QUICK_EXCEPTIONS = (
     "tests/cluster/test_real_faults.py::test_the_leader_is_killed_under_load",
     "tests/cluster/test_real_nodes.py::test_a_lock_outlives_its_leader_and_a_whole_restart",
 )
+COMPUTING = (
+    "tests/chaos/checkers/",
+    "tests/chaos/judges/",
+    "tests/chaos/mutation/test_catalogue.py",
+    "tests/chaos/simulation/",
+    "tests/consensus/bootstrap/test_founding.py",
+    "tests/consensus/storage/test_journal_crashes.py",
+    "tests/consensus/test_random_faults.py",
+    "tests/machine/",
+)
+"""Tests that wait for no real timer. The full build runs them in the others' idle time."""
+COMPUTING_EXCEPTIONS = (
+    # They signal processes, or compare measured times.
+    "tests/chaos/simulation/test_command.py",
+    "tests/chaos/simulation/test_pool.py",
+    "tests/machine/store/test_growth.py",
+)
+LONG_FILES = ("tests/project/", "tests/contrib/", "tests/cluster/", "tests/platforms/")
+"""Folders in which one file can take minutes."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -73,6 +94,17 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     is_eligible = item.nodeid.startswith(QUICK_EXCEPTIONS) or not item.nodeid.startswith(FULL_ONLY)
     if is_eligible and not item.get_closest_marker("slow"):
         item.add_marker(pytest.mark.quick)
+    if item.nodeid.startswith(COMPUTING) and not item.nodeid.startswith(COMPUTING_EXCEPTIONS):
+        item.add_marker(pytest.mark.computing)
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Begin with the long files if `--no-loadscope-reorder` is given, so that workers end together.
+
+    xdist's own order ends with the files that have the fewest tests, which include the longest.
+    """
+    if not config.getoption("loadscopereorder", True):
+        items.sort(key=lambda item: not item.nodeid.startswith(LONG_FILES))
 
 
 @pytest.hookimpl(wrapper=True)
