@@ -347,6 +347,7 @@ def main() -> None:
     parser.add_argument("--faults", type=int, default=200)
     parser.add_argument("--seed", type=int, default=1)
     options = vars(parser.parse_args())
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended too
     kind, start = options.pop("west"), time.monotonic()
     with tempfile.TemporaryDirectory(prefix="killing-") as folder:
         counts = run(Path(folder), kind, **options)
