@@ -81,8 +81,22 @@ class Connector(_Blocking):
 class PooledConnector(Connector):
     """A connection from mysql-connector's pool."""
 
+    @property
+    def _has_orm(self) -> bool:
+        return self.wrapper is not None or self.django is not None
+
+    async def disconnect(self) -> None:
+        # An ORM only returns the connection to the pool, whose reset would strand a prepared part.
+        if self._has_orm and not self._is_disconnected:
+            self._replace_session()
+        await super().disconnect()
+
     async def abandon(self) -> None:
         await super().abandon()
+        if not self._has_orm:
+            self._replace_session()
+
+    def _replace_session(self) -> None:
         # The pool resets each connection that returns, and loses its place if that fails.
         with suppress(self._package.Error):
             self.connection.reconnect()

@@ -11,7 +11,7 @@ from raftcoord.client.extensions import request
 from raftcoord.contrib.sql import branch, fence, recover, setup, transaction, transactions
 from raftcoord.errors import GuardFailed
 from tests.contrib.sql.banks import WITHDRAWAL, Bank
-from tests.contrib.sql.databases import execute, through
+from tests.contrib.sql.databases import execute, on, through
 
 # MariaDB keeps a prepared part with its connection, so it has the harder cases.
 each_variant = through(
@@ -103,3 +103,14 @@ def test_a_part_is_released_although_its_user_keeps_the_connection(
     with pytest.raises(Exception, match=r"open a new one|gone away|not available"):
         with transaction(bank.client, {"east": connection}):
             pass
+
+
+@on("mariadb")
+def test_an_orm_over_mysql_connectors_pool_does_not_strand_a_part(bank: Bank) -> None:
+    """The ORM's way to drop a connection only returns it to that pool, which resets it."""
+    engine = bank.database.engine("mysqlconnector", pool_name=bank.database.name, pool_size=1)
+    with engine.connect() as connection:
+        bank.leave_undecided(connection).vote("other")
+    assert (bank.recover_released(), bank.amount()) == (["committed"], 70)
+    with engine.connect() as connection, transaction(bank.client, {"east": connection}):
+        pass
