@@ -229,10 +229,10 @@ assert post(1, "bolt") == post(1, "bolt") == post(1, "bolt", "abort") == (200, {
 assert post(2, "nut") == (409, "sold out")
 
 for name, status in ("nut", 200), ("nut", 200), ("washer", 409):
-    with postgres.step(connection, Message("c", 3, name)) as step:
+    with sql.step(connection, Message("c", 3, name)) as step:
         if step.do:
             Part.objects.get_or_create(name=name, pieces=1)
-            postgres.send(connection, {"mail": "https://mail.example/"})
+            sql.send(connection, {"mail": "https://mail.example/"})
             if name == "washer":
                 step.refuse()
     assert step.response.django().status_code == status
