@@ -15,7 +15,8 @@ import json
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
-from typing import ClassVar, Final
+from importlib import import_module
+from typing import Any, ClassVar, Final
 
 from raftcoord.client import Misused
 from raftcoord.contrib.sql.operations.driver import (
@@ -30,7 +31,6 @@ from raftcoord.contrib.sql.operations.driver import (
     Rows,
     unusable,
 )
-from raftcoord.contrib.sql.orms.wrappers import require_rollback
 from raftcoord.errors import Malformed
 
 BLOCK: Final = "savepoint raftcoord_block"
@@ -50,6 +50,23 @@ def old_snapshot() -> Misused:
         " or use the isolation level READ COMMITTED"
     )
     return Misused(text, reason="snapshot")
+
+
+def _require_rollback(savepoint: Any) -> None:
+    """Raise Misused for each statement in a SQLAlchemy savepoint, until that is rolled back."""
+    # Not `is_active = False`, after which `with connection.begin_nested()` would never close it.
+    event, is_rolling_back = import_module("sqlalchemy.event"), False
+
+    def on_rollback(*_: object) -> None:
+        nonlocal is_rolling_back
+        is_rolling_back = True
+
+    def on_statement(*_: object) -> None:
+        if savepoint.is_active and not is_rolling_back:
+            raise unusable("ended")
+
+    event.listen(savepoint.connection, "rollback_savepoint", on_rollback)
+    event.listen(savepoint.connection, "before_cursor_execute", on_statement)
 
 
 class Portable(Driver):
@@ -146,7 +163,7 @@ class Portable(Driver):
             self.django.set_rollback(True)
         elif nested is not None:
             await self.run(f"rollback to savepoint {nested._savepoint}")
-            require_rollback(nested, unusable("ended"))
+            _require_rollback(nested)
         elif await self.has_savepoint(f"rollback to {BLOCK}"):
             await self.run(f"release {BLOCK}")
             await self.run(_ABORTED)

@@ -104,23 +104,6 @@ def forbid_ending(wrapper: Any) -> Iterator[None]:
             raise Misused(text, reason="ended")
 
 
-def require_rollback(savepoint: Any, error: Exception) -> None:
-    """Raise an error for each statement in a SQLAlchemy savepoint, until that is rolled back."""
-    # Not `is_active = False`, after which `with connection.begin_nested()` would never close it.
-    event, is_rolling_back = import_module("sqlalchemy.event"), False
-
-    def on_rollback(*_: object) -> None:
-        nonlocal is_rolling_back
-        is_rolling_back = True
-
-    def on_statement(*_: object) -> None:
-        if savepoint.is_active and not is_rolling_back:
-            raise error
-
-    event.listen(savepoint.connection, "rollback_savepoint", on_rollback)
-    event.listen(savepoint.connection, "before_cursor_execute", on_statement)
-
-
 def is_session(connection: Any) -> bool:
     """Return whether this is a SQLAlchemy session, plain or scoped, blocking or asynchronous."""
     return hasattr(type(connection), "get_bind")
