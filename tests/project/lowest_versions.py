@@ -68,8 +68,9 @@ DEPENDENCY_TESTS = (
     # click and rich
     *files("cli", "access certs keys manual output proxies serve transactions views"),
     # The database drivers and SQLAlchemy
-    *files("contrib/sagas", "begin_hooks cancellation drivers orm_sessions outbox steps waits"),
-    *files("contrib", "postgres"),
+    *files("contrib/sagas", "begin_hooks drivers outbox steps waits"),
+    *files("contrib/sql", "begin_hooks cancellation fences orm_sessions senders"),
+    *files("contrib", "postgres sqlite"),
 )
 """Tests of the code that calls each dependency."""
 PYTHON_TESTS = (
