@@ -201,6 +201,7 @@ class Sqlite(Portable):
         finally:
             with suppress(sqlite3.ProgrammingError, Misused):  # the connection is closed
                 await self._use(lambda connection: _restore(connection, before))
+            await self.discard_if_closed()
 
     @asynccontextmanager
     async def alone(self, *, writes: bool) -> AsyncIterator[None]:

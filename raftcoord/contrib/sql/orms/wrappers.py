@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import sys
 from collections.abc import Iterator
@@ -89,9 +90,11 @@ def forbid_ending(wrapper: Any) -> Iterator[None]:
         nonlocal has_ended
         if connection.invalidated:  # SQLAlchemy cleans up after a cancellation or a lost connection
             return
-        has_ended = True
+        # In SQLAlchemy 2.0, a second cancellation can interrupt the invalidation after the first.
+        has_ended = not isinstance(sys.exception(), asyncio.CancelledError)
         connection.invalidate()
-        raise Misused(text, reason="ended")
+        if has_ended:
+            raise Misused(text, reason="ended")
 
     for name in ("commit", "rollback"):
         event.listen(wrapper, name, on_end)
