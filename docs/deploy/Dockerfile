@@ -15,7 +15,7 @@ RUN pip wheel --no-deps --wheel-dir /wheel /source
 FROM python:3.15-slim
 COPY --from=wheel /wheel /wheel
 # The base image has no libpq; psycopg's binary package brings its own.
-RUN pip install --no-cache-dir "$(echo /wheel/*.whl)[server,fast,grpc,otel,postgres]" "psycopg[binary]"
+RUN pip install --no-cache-dir "$(echo /wheel/*.whl)[server,fast,grpc,otel,postgres,mysql]" "psycopg[binary]"
 RUN useradd --system --uid 10001 --home-dir /var/lib/raftcoord raftcoord
 RUN install -d -o raftcoord -m 700 /var/lib/raftcoord
 USER raftcoord

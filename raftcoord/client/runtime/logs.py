@@ -4,7 +4,9 @@ import logging
 
 from raftcoord.errors import printable
 
-LOGGERS = ("raftcoord.client", "raftcoord.sagas", "raftcoord.postgres", "raftcoord.schedules")
+LOGGERS = tuple(
+    f"raftcoord.{name}" for name in ("client", "sagas", "mysql", "postgres", "schedules")
+)
 
 
 def escape_names() -> None:
