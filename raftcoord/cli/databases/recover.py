@@ -30,6 +30,11 @@ SCHEMES = "postgresql://, mysql://, mariadb://, sqlite:///, or a libpq connectio
 _WITHOUT_SLASHES = re.compile(r"\s*(postgres|mysql|mariadb|sqlite)[\w+]*:", re.IGNORECASE)
 
 
+def _exit(message: str, status: int) -> NoReturn:
+    warn(message)
+    sys.exit(status)
+
+
 def _reject_extra_arguments(context: click.Context) -> None:
     """Raise a usage error like click's, which would quote the `password=` of an unquoted --dsn."""
     if context.args:
@@ -95,29 +100,29 @@ def database_of(dsn: str, *, follow: bool = False) -> Database:
         dsn.encode()
     except UnicodeEncodeError:  # `with_client` would quote the value
         raise invalid("is not valid UTF-8", "UTF-8") from None
-    match urls.split_scheme(dsn):
-        case None, _ if found := _WITHOUT_SLASHES.match(dsn):
+    scheme, rest = urls.split_scheme(dsn)
+    match scheme:
+        case None if found := _WITHOUT_SLASHES.match(dsn):
             raise invalid(f"needs // after {found[0].strip()}", SCHEMES)
-        case None | "postgresql" | "postgres", _:
+        case None | "postgresql" | "postgres":
             try:
                 from raftcoord.cli.databases.postgres import Postgres
             except ImportError:
                 _exit("this needs psycopg: pip install 'psycopg[binary]'", NO_PACKAGE)
             return Postgres(dsn, follow=follow)
-        case "mysql" | "mariadb", rest:
+        case "mysql" | "mariadb":
             try:
                 from raftcoord.cli.databases.mysql import MySQL
             except ImportError:
                 _exit("this needs PyMySQL: pip install 'PyMySQL[rsa]'", NO_PACKAGE)
             return MySQL(rest)
-        case "sqlite", rest:
+        case "sqlite":
             try:
                 from raftcoord.cli.databases.sqlite import SQLite
             except ImportError:
                 _exit("this needs a Python that was built with the module sqlite3", NO_PACKAGE)
             return SQLite(rest)
-        case scheme, _:
-            _exit(f"--dsn has the unknown scheme {scheme}; allowed: {SCHEMES}", NO_DATABASE)
+    _exit(f"--dsn has the unknown scheme {scheme}; allowed: {SCHEMES}", NO_DATABASE)
 
 
 def _runs(
@@ -148,8 +153,3 @@ def _runs(
                     yield sent
                 else:
                     time.sleep(POLL)
-
-
-def _exit(message: str, status: int) -> NoReturn:
-    warn(message)
-    sys.exit(status)
