@@ -277,6 +277,7 @@ def test_a_database_in_memory(mode):
     ("problem", "reason"),
     [
         ("pragma journal_mode = off", "durability"),
+        ("pragma journal_mode = memory", "durability"),
         ("pragma query_only = on", "read-only"),
         ("file", "read-only"),
         ("closed", "closed"),

@@ -10,7 +10,7 @@ import logging
 import math
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -18,6 +18,7 @@ from raftcoord.client import Misused
 from raftcoord.contrib.mysql import codes, schema, servers
 from raftcoord.contrib.mysql.codes import code_of
 from raftcoord.contrib.mysql.servers import Release, Settings
+from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import (
     Barrier,
     Discard,
@@ -130,6 +131,14 @@ class MySql(Portable):
         except Exception:  # noqa: BLE001
             await self.disconnect()
 
+    @property
+    def _use_database(self) -> str:
+        return f"use `{str(self.settings.database).replace('`', '``')}`"
+
+    async def restore_database(self) -> None:
+        """Undo a USE of the user's block, after which the library's tables would be other ones."""
+        await self._clean_up(self._use_database)
+
     async def check(self) -> None:
         """Read the settings. Raise Misused, with advice, if the server is unsuitable."""
         known = _checked.get(self.connection)
@@ -163,7 +172,7 @@ class MySql(Portable):
         _checked.pop(self.connection, None)  # its connection lasts for months
         await self.check_idle()
 
-    @asynccontextmanager
+    @scope
     async def changed(self, **variables: int) -> AsyncIterator[None]:
         """Change variables of `Settings` for the block."""
         before = {name: getattr(self.settings, name) for name in variables}
@@ -200,7 +209,7 @@ class MySql(Portable):
                     self.settings.database,
                 )
 
-    @asynccontextmanager
+    @scope
     async def _ending(self) -> AsyncIterator[None]:
         """Commit after the block, or roll back if the block or the commit fails."""
         try:
@@ -211,7 +220,7 @@ class MySql(Portable):
             await self.warn_of_kept_changes()
             raise
 
-    @asynccontextmanager
+    @scope
     async def alone(self, *, writes: bool, level: str = "read committed") -> AsyncIterator[None]:
         # This fails inside a transaction, which the next statement would commit.
         await self.run(f"set transaction isolation level {level}")
@@ -291,13 +300,13 @@ class MySql(Portable):
             await (self.abort() if await self.in_transaction() else self.abort_without_savepoints())
             raise old_snapshot() from error
 
-    @asynccontextmanager
+    @scope
     async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:
         await self.check_idle()
         async with self.lock_waits_limited(math.inf if expires_in is None else expires_in):
             yield
 
-    @asynccontextmanager
+    @scope
     async def transaction(self) -> AsyncIterator[None]:
         # Not BEGIN: after a deadlock, each later statement of the block would commit by itself.
         async with self.changed(autocommit=0), self._ending():
@@ -318,15 +327,16 @@ class MySql(Portable):
                 await self.create_missing([self.steps_table])
             return None
 
-    @asynccontextmanager
+    @scope
     async def around_block(self) -> AsyncIterator[None]:
-        """Explain a timeout in the block, and an incomplete rollback after a refusal."""
+        """Undo a USE of the block. Explain a timeout, and a refusal's incomplete rollback."""
         try:
             yield
-        except Discard:
-            await self.warn_of_kept_changes()
-            raise
-        except Exception as error:
+        except BaseException as error:
+            if isinstance(error, Discard):
+                await self.warn_of_kept_changes()
             if code_of(error) in codes.TIMEOUTS:
                 error.add_note(_BLOCKED)
+            await self.restore_database()
             raise
+        await self.run(self._use_database)

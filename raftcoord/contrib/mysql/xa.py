@@ -253,6 +253,7 @@ class XaBranch(Branch):
         self._settings.enter_context(entered(db.changed(autocommit=0)))
         self._settings.enter_context(entered(db.lock_waits_limited(deadline - time.monotonic())))
         self._settings.enter_context(held(db, xid_of(self.gid)))
+        self._settings.callback(lambda: complete(db.restore_database()))
         self._start()
         self._state = "active"
         with db.explaining():

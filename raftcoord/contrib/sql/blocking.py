@@ -7,17 +7,25 @@ thread that already runs one, and Django refuses queries inside a loop.
 A coroutine needs a loop only when it is suspended. A blocking driver's methods are `async def`, but
 call the driver directly and never suspend. A coroutine that awaits nothing else therefore runs to
 its end in its first `send`, in the caller's thread, like a plain function.
+
+One tie to event loops remains. A loop adopts each asynchronous generator that starts in its thread,
+and closes them all when it ends. Under gevent, that can be the loop of another greenlet, which
+would roll back a step in the middle of its block. So these coroutines use `scope`, never
+`asynccontextmanager`.
 """
 
-from collections.abc import AsyncIterator, Coroutine, Iterator
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
     asynccontextmanager,
     contextmanager,
 )
-from typing import Any, TypeVar
+from functools import wraps
+from typing import Any, ParamSpec, Self, TypeVar
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -33,20 +41,51 @@ def complete(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 @contextmanager
-def entered(scope: AbstractAsyncContextManager[T]) -> Iterator[T]:
+def entered(manager: AbstractAsyncContextManager[T]) -> Iterator[T]:
     """Run the block inside an asynchronous context manager that never suspends."""
-    value = complete(scope.__aenter__())
+    value = complete(manager.__aenter__())
     try:
         yield value
     except BaseException as error:
-        if not complete(scope.__aexit__(type(error), error, error.__traceback__)):
+        if not complete(manager.__aexit__(type(error), error, error.__traceback__)):
             raise
     else:
-        complete(scope.__aexit__(None, None, None))
+        complete(manager.__aexit__(None, None, None))
 
 
-@asynccontextmanager
-async def awaitable(scope: AbstractContextManager[T]) -> AsyncIterator[T]:
+class _Unadopted:
+    """An asynchronous generator that starts without the thread's hooks."""
+
+    def __init__(self, generator: Any) -> None:
+        self._generator = generator
+        self.athrow = generator.athrow
+        self.aclose = generator.aclose
+
+    def __aiter__(self) -> Self:
+        return self
+
+    def __anext__(self) -> Awaitable[Any]:
+        hooks = sys.get_asyncgen_hooks()
+        sys.set_asyncgen_hooks(firstiter=None, finalizer=None)
+        try:
+            step: Awaitable[Any] = anext(self._generator)  # runs none of its code yet
+        finally:
+            sys.set_asyncgen_hooks(*hooks)
+        return step
+
+
+def scope(function: Callable[P, AsyncIterator[T]]) -> Callable[P, AbstractAsyncContextManager[T]]:
+    """Decorate like `asynccontextmanager`, but keep event loops from closing the generator."""
+
+    @wraps(function)
+    def start(*arguments: P.args, **options: P.kwargs) -> AsyncIterator[T]:
+        return _Unadopted(function(*arguments, **options))
+
+    return asynccontextmanager(start)
+
+
+@scope
+async def awaitable(manager: AbstractContextManager[T]) -> AsyncIterator[T]:
     """Offer a blocking context manager to `async with`."""
-    with scope as value:
+    with manager as value:
         yield value

@@ -17,7 +17,7 @@ from raftcoord.client import Message, Misused
 from raftcoord.client.json_values import warn_of_result
 from raftcoord.client.sagas import refusals
 from raftcoord.contrib.sql import databases
-from raftcoord.contrib.sql.blocking import entered
+from raftcoord.contrib.sql.blocking import entered, scope
 from raftcoord.contrib.sql.operations.driver import Barrier, Discard, Driver, Progress
 from raftcoord.contrib.sql.orms import begin_hooks
 from raftcoord.contrib.sql.orms.state import Sessions, savepoint, transaction
@@ -183,7 +183,10 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
     begin_hooks.connect(connection)
     db = databases.blocking(connection, twin="async_step")
     if db.django is not None and not db.django.get_autocommit():
-        text = "a step commits by itself: call it outside atomic(), and use @non_atomic_requests"
+        text = (
+            "a step commits by itself: call it outside atomic(). A view needs @non_atomic_requests,"
+            " and a test TransactionTestCase or the fixture transactional_db"
+        )
         raise Misused(text, reason="in-transaction")
     with entered(_step(db, message)) as current:
         yield current
@@ -205,7 +208,7 @@ async def async_step(connection: Any, message: Message) -> AsyncIterator[Step]:
         yield current
 
 
-@asynccontextmanager
+@scope
 async def _step(db: Driver, message: Message) -> AsyncIterator[Step]:
     """Lock the barrier row, run the block, and commit its work together with the row."""
     barrier, current = _identify(message), None

@@ -45,6 +45,8 @@ async def async_setup(connection: Any) -> None:
 def setup_statements(database: str) -> list[str]:
     """Return the statements of `setup`, for a migration. Execute each one separately.
 
+    Exclude the tables `raftcoord_*` from Alembic's autogenerate, which would drop them.
+
     Example:
         migrations.RunSQL(sql.setup_statements("mysql"))
 

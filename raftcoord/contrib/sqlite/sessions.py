@@ -14,11 +14,13 @@ import math
 import sqlite3
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
+from weakref import WeakSet
 
 from raftcoord.client import Misused
+from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import Barrier, Progress, Rows, unusable
 from raftcoord.contrib.sql.operations.parts import Parts
 from raftcoord.contrib.sql.operations.portable import Portable
@@ -42,6 +44,8 @@ _LOCKED: Final = (
     " this transaction has read before, and cannot wait: roll it back and retry, and call fence()"
     " first or begin with BEGIN IMMEDIATE"
 )
+_has_begun: WeakSet[Any] = WeakSet()
+"""SQLAlchemy's transactions in which the library has seen SQLite's begin outside a savepoint."""
 
 
 def _execute(connection: sqlite3.Connection, query: str, *values: object) -> Rows:
@@ -112,8 +116,13 @@ def _check(connection: sqlite3.Connection) -> None:
         _ = connection.in_transaction
     except sqlite3.ProgrammingError:
         raise unusable("closed") from None
-    if _execute(connection, "pragma journal_mode") == [("off",)]:
-        text = "with PRAGMA journal_mode = OFF, SQLite cannot roll back: use WAL or DELETE"
+    ((mode,),) = _execute(connection, "pragma journal_mode")
+    is_volatile = mode == "memory" and _execute(connection, "pragma database_list")[0][2]
+    if mode == "off" or is_volatile:  # a database without a file has no other mode
+        text = (
+            f"with PRAGMA journal_mode = {mode.upper()}, a crash leaves half a transaction: use WAL"
+            " or DELETE"
+        )
         raise Misused(text, reason="durability")
 
 
@@ -180,7 +189,28 @@ class Sqlite(Portable):
         await self._use(_check)
         if await self._use(lambda each: not each.in_transaction and _is_in_autocommit(each)):
             raise Misused(autocommit_text, reason="autocommit")
+        if self.wrapper is not None:
+            await self._check_savepoint()
         await self._use(_begin)
+
+    async def _check_savepoint(self) -> None:
+        """Raise Misused if the release of a SQLAlchemy savepoint may commit the transaction.
+
+        By default, Python sends no BEGIN before a SAVEPOINT. SQLite does not tell afterwards which
+        of the two has begun the transaction.
+        """
+        root = self.wrapper.get_transaction()
+        if not self.wrapper.in_nested_transaction():
+            _has_begun.add(root)
+            return
+        has_recipe = self.wrapper.dispatch.begin and await self._use(_is_in_autocommit)
+        if not (root in _has_begun or has_recipe or await self._use(_is_always_open)):
+            text = (
+                "in sqlite3's default mode, the end of begin_nested() may commit: make this call"
+                " before the savepoint, or create the engine with SQLAlchemy's hook that sends"
+                " BEGIN, or from Python 3.12 on with connect_args={'autocommit': False}"
+            )
+            raise Misused(text, reason="autocommit")
 
     async def abort_transaction(self) -> None:
         await self._use(_abort)
@@ -190,7 +220,7 @@ class Sqlite(Portable):
         if not await self._use(_is_idle):
             raise unusable("in-transaction")
 
-    @asynccontextmanager
+    @scope
     async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:
         """Leave the block without a transaction, make its commits durable, and limit its waits."""
         await self.check_for_recovery()
@@ -203,18 +233,22 @@ class Sqlite(Portable):
                 await self._use(lambda connection: _restore(connection, before))
             await self.discard_if_closed()
 
-    @asynccontextmanager
+    @scope
     async def alone(self, *, writes: bool) -> AsyncIterator[None]:
         async with self.stepping(None):
             await self.run("begin immediate" if writes else "begin")
             yield
             await self.run("commit")
 
-    @asynccontextmanager
+    @scope
     async def transaction(self) -> AsyncIterator[None]:
         """Commit after the block. `lock_step` begins, and `stepping` rolls back."""
-        with forbid_ending(self.wrapper):
-            yield
+        try:
+            with forbid_ending(self.wrapper):
+                yield
+        finally:
+            if self.wrapper is not None and self.wrapper.in_transaction():
+                _has_begun.discard(self.wrapper.get_transaction())
         with self.explaining():
             await self.run("commit")
 
@@ -222,13 +256,15 @@ class Sqlite(Portable):
         with self.explaining():
             await self._use(_begin)
             progress = await super().lock_step(barrier, expires_in)
+        if self.wrapper is not None:
+            _has_begun.add(self.wrapper.get_transaction())
         # If SQLite rolls back by itself, `around_block` must reject the later writes. It only sees
         # statements that are compiled, and a rollback of the schema has all compiled anew.
         await self.run("create temp view raftcoord_step as select 1")
         await self.run("drop view temp.raftcoord_step")
         return progress
 
-    @asynccontextmanager
+    @scope
     async def around_block(self) -> AsyncIterator[None]:
         """Reject a commit or a rollback in the block, such as that of `with connection`."""
         denied = []

@@ -86,6 +86,7 @@ def test_a_stale_token_aborts_only_the_savepoint_of_an_orm(database, variant):
     db = database.connect(variant)
     nested = (lambda: atomic(db)) if variant == "django" else db.begin_nested
     with atomic(db) if variant == "django" else db.begin():
+        sql.fence(db, name="outer", token=1)  # sqlite3's default mode needs it before a savepoint
         execute(db, insert("outer"))
         with pytest.raises(GuardFailed), nested():
             execute(db, insert("inner"))
@@ -100,13 +101,18 @@ def test_a_savepoint_that_catches_a_stale_token_does_not_commit(database, varian
     present(database.connect(), name="stock", token=2)
     db = database.connect(variant)
     nested = (lambda: atomic(db)) if variant == "django" else db.begin_nested
-    with suppress(Exception), atomic(db) if variant == "django" else db.begin(), nested():
-        execute(db, insert("before"))
-        with suppress(GuardFailed):
-            sql.fence(db, name="stock", token=1)
-        with suppress(Exception):
-            execute(db, insert("after"))
-    assert effects(database) == []
+    caught = []
+    with suppress(Exception), atomic(db) if variant == "django" else db.begin():
+        sql.fence(db, name="outer", token=1)
+        with nested():
+            execute(db, insert("before"))
+            try:
+                sql.fence(db, name="stock", token=1)
+            except GuardFailed as error:
+                caught.append(error)
+            with suppress(Exception):
+                execute(db, insert("after"))
+    assert (len(caught), effects(database)) == (1, [])
 
 
 @with_tables

@@ -298,3 +298,21 @@ def test_the_advice_for_missing_rights_suffices(database):
     database.do(*(grant(name) for (name,) in database.do("show tables")))
     sql.setup(db)
     assert apply(db, DO, lambda: sql.fence(db, name="stock", token=1)).status == 200
+
+
+@with_tables
+@on_both
+def test_a_step_may_change_the_default_database(database, new_database):
+    def use_other(*, fails=False):
+        execute(db, f"use {other.name}")
+        if fails:
+            raise KeyError
+
+    db, other = database.connect(), new_database(database.kind)
+    sql.setup(other.connect())
+    other.do("create table effects (action text)")
+    with pytest.raises(KeyError):
+        apply(db, during=lambda: use_other(fails=True))
+    for _ in range(2):
+        apply(db, during=use_other)
+    assert (effects(database), effects(other), count_rows(other, "steps")) == (["do"], [], 0)

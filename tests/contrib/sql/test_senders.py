@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftcoord.client import Malformed, Misused
+from raftcoord.client import Malformed, Message, Misused
 from raftcoord.contrib import sql
 from tests.cluster.harness import wait_for
 from tests.contrib.sql.databases import Database, execute, on, through
@@ -142,3 +142,17 @@ def test_converted_meta_is_stored_with_a_warning(outbox: Outbox, add: Any) -> No
     assert [one.filename for one in seen] == [__file__]
     (part,) = outbox.recover()
     assert outbox.client.transaction_state(part.transaction)["meta"] == {"n": 1, "price": "10"}
+
+
+@through("sqlite session", "sqlite connection")
+def test_a_savepoint_whose_release_would_commit_is_rejected(outbox: Outbox, variant: str) -> None:
+    db = outbox.database.connect(variant)
+    with sql.step(db, Message("test", 1, "stock")), db.begin_nested():
+        outbox.send(db, "in a step")
+    with pytest.raises(Misused, match="before the savepoint"), db.begin_nested():
+        outbox.send(db, "alone")
+    outbox.send(db, "rolled back")
+    with db.begin_nested():
+        outbox.send(db, "rolled back")
+    db.rollback()
+    assert outbox.rows() == [(1,)]

@@ -14,7 +14,7 @@ import pytest
 
 from raftcoord.client import Client, Misused
 from raftcoord.contrib.mysql import handover, xa
-from raftcoord.contrib.sql import branch, recover, setup, transaction
+from raftcoord.contrib.sql import branch, recover, recovery, setup, transaction
 from raftcoord.errors import TransactionDecided
 from tests.contrib.mysql_server import KINDS, Kind, Server
 from tests.contrib.sql.banks import (
@@ -41,6 +41,34 @@ def new_server() -> Iterator[Callable[..., Server]]:
 def status(database: Database, name: str) -> int:
     """Return one of the server's counters."""
     return int(database.do(f"show global status like '{name}'")[0][1])
+
+
+@each_xa
+def test_a_block_may_change_the_default_database(bank: Bank, new_database: Callable) -> None:
+    other = new_database(bank.database.kind)
+    setup(other.connect())
+    with transaction(bank.client, {"east": bank.east}) as begun:
+        execute(bank.east, WITHDRAWAL)
+        execute(bank.east, f"use {other.name}")
+    assert (bank.amount(), bank.state(begun.id)) == (70, "finished")
+    assert execute(bank.east, "select database()") == [(bank.database.name,)]
+
+
+@each_xa
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_another_sessions_commit_is_flushed_before_it_is_acknowledged(
+    bank: Bank, monkeypatch: pytest.MonkeyPatch, is_listed: bool
+) -> None:
+    """InnoDB shows a commit before it is on disk, and the cluster forgets acknowledged ones."""
+    _, part = bank.decided()
+    part.branch.finish("commit")
+    query = "select flushes from raftcoord_database"
+    ((before,),), seen = bank.database.do(query), []
+    if is_listed:
+        monkeypatch.setattr(xa.XaParts, "prepared", lambda _, prefix, *age: [part.gid][len(age) :])
+    monkeypatch.setattr(recovery, "acknowledge", lambda *_: seen.extend(bank.database.do(query)))
+    bank.recover()
+    assert seen[0] == (before + 1,)
 
 
 @on("mariadb")

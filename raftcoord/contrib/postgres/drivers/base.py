@@ -3,12 +3,13 @@
 import json
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import Final, LiteralString, NoReturn
 
 from raftcoord.client import Misused
 from raftcoord.contrib.postgres import blockers, schema, timeouts
 from raftcoord.contrib.postgres.timeouts import sqlstate
+from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import (
     FENCE_ALONE,
     MESSAGE_ALONE,
@@ -184,7 +185,7 @@ class Postgres(Driver):
                 request = json.dumps(row.request)
                 await self.run(_ENQUEUE, row.key, row.order, row.kind, request, row.order)
 
-    @asynccontextmanager
+    @scope
     async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:
         self.check_idle()
         yield
@@ -202,7 +203,7 @@ class Postgres(Driver):
             return None
         return Progress(*row)
 
-    @asynccontextmanager
+    @scope
     async def around_block(self) -> AsyncIterator[None]:
         """Note the cause of a timeout in the block."""
         try:
@@ -250,7 +251,7 @@ class AsyncPostgres(Postgres):
     def _is_broken(self, error: BaseException) -> bool:
         """Return whether the connection is closed, or in an unknown state after this exception."""
 
-    @asynccontextmanager
+    @scope
     async def _discard_if_broken(self) -> AsyncIterator[None]:
         """Keep the connection out of SQLAlchemy's pool if an exception has left it unusable.
 

@@ -10,13 +10,13 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
-    asynccontextmanager,
     nullcontext,
 )
 from importlib import import_module
 from typing import Any, ClassVar, Final, Literal, NamedTuple
 
 from raftcoord.client import Misused
+from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.parts import Parts
 from raftcoord.contrib.sql.operations.records import Records
 from raftcoord.errors import GuardFailed
@@ -186,7 +186,7 @@ class Driver(ABC):
     async def lock_step(self, barrier: Barrier, expires_in: float | None) -> Progress | None:
         """Insert or lock a barrier row, and count the block. None asks for a new transaction."""
 
-    @asynccontextmanager
+    @scope
     async def around_block(self) -> AsyncIterator[None]:
         """Enclose the `savepoint` of the user's block, or Django's."""
         yield

@@ -14,11 +14,12 @@ from __future__ import annotations
 import json
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager
 from importlib import import_module
 from typing import Any, ClassVar, Final
 
 from raftcoord.client import Misused
+from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import (
     FENCE_ALONE,
     MESSAGE_ALONE,
@@ -230,7 +231,7 @@ class Portable(Driver):
         await self.run(BLOCK)
         return Progress(*row)
 
-    @asynccontextmanager
+    @scope
     async def savepoint(self) -> AsyncIterator[None]:
         try:
             yield

@@ -11,7 +11,6 @@ from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
     ExitStack,
-    asynccontextmanager,
     contextmanager,
     suppress,
 )
@@ -20,7 +19,7 @@ from importlib import import_module
 from typing import Any, Self
 
 from raftcoord.client import Misused
-from raftcoord.contrib.sql.blocking import awaitable, complete, entered
+from raftcoord.contrib.sql.blocking import awaitable, complete, entered, scope
 from raftcoord.contrib.sql.operations.driver import Discard, Driver, unusable
 from raftcoord.contrib.sql.orms import begin_hooks
 from raftcoord.contrib.sql.orms.wrappers import acquired_by, all_sessions
@@ -54,7 +53,7 @@ class Sessions:
         for wrapper in self._wrappers:
             await self._call(partial(begin_hooks.run_before_transaction, wrapper))
 
-    @asynccontextmanager
+    @scope
     async def block(self) -> AsyncIterator[None]:
         """Flush the sessions at the end of the block, or discard their changes if it raises."""
         try:
