@@ -17,7 +17,7 @@ from chaos import exit_status, workloads
 from chaos.inputs import reading
 from chaos.report.live import Live, format_minutes
 from chaos.simulation.outcome import Step
-from chaos.simulation.profiles import MIXED, PROFILES, Profile, replace
+from chaos.simulation.profiles import CLIENT, MIXED, PROFILES, Profile, replace
 from chaos.simulation.runner.campaign import (
     CHOICES,
     Job,
@@ -29,6 +29,9 @@ from chaos.simulation.runner.campaign import (
 )
 from chaos.simulation.runner.pool import Lost, cores
 from chaos.simulation.runner.results import Results
+from chaos.workloads.etcd import Etcd
+from chaos.workloads.members import Deployments
+from chaos.workloads.native import Native
 
 MAX_SEED = (1 << 63) - 1
 MAX_SEEDS = 10_000_000
@@ -86,7 +89,9 @@ def register(
     )
     parser.add_argument("--seconds", type=float, help="virtual seconds under faults")
     parser.add_argument("--clients", type=int, help="number of client hosts")
-    parser.add_argument("--workloads", help="comma-separated workload names")
+    parser.add_argument(
+        "--workloads", help="comma-separated workload names; native runs --profile client"
+    )
     parser.set_defaults(go=partial(_main, explain=explain))
 
 
@@ -97,15 +102,18 @@ def _main(options: argparse.Namespace, explain: Explain) -> int:
         seeds = parse_seeds(options.seeds if options.explain is None else options.explain)
         if options.explain is not None and len(seeds) != 1:
             raise ValueError(f"--explain takes one seed, not {options.explain!r}")
-        overrides = _overrides(options)
+        choices = _choices(options.profile, _overrides(options))
+        if options.explain is not None and len(choices) != 1:
+            raise ValueError("--explain describes one run: give native alone, or omit it")
     except ValueError as error:
         print(f"chaos: {error}", file=sys.stderr)
         return exit_status.USAGE
     steps = _steps(options.schedule)
     jobs = [
-        Job(seed, replace(profile, **overrides), steps)
+        Job(seed, replace(profile, **values), steps)
         for seed in seeds
-        for profile in profiles_of(seed, options.profile)
+        for choice, values in choices
+        for profile in profiles_of(seed, choice)
     ]
     if options.explain is None:
         return _simulate(options, jobs)
@@ -163,7 +171,18 @@ def _overrides(options: argparse.Namespace) -> dict[str, Any]:
         values["workloads"] = tuple(options.workloads.split(","))
         for workload in values["workloads"]:
             workloads.workload(workload)
+            if workload in (Deployments.name, Etcd.name):
+                raise ValueError(f"the workload {workload} needs real nodes: use `chaos run`")
     return values
+
+
+def _choices(profile: str, overrides: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
+    """Return each profile to run, with its overrides. The workload `native` means `client`."""
+    if Native.name not in overrides.get("workloads", ()):
+        return [(profile, overrides)]
+    common = {name: value for name, value in overrides.items() if name != "workloads"}
+    others = tuple(name for name in overrides["workloads"] if name != Native.name)
+    return [(CLIENT, common), *([(profile, common | {"workloads": others})] if others else [])]
 
 
 def _steps(file: Path | None) -> tuple[Step, ...] | None:

@@ -50,6 +50,13 @@ def traces(output: str) -> dict[str, str]:
     return dict(re.findall(r"seed (\d+) \(\w+\): trace (\w+)", output))
 
 
+def test_the_workload_native_runs_the_profile_client(simulate: Simulate) -> None:
+    status, output = simulate(f"--seeds 1 --jobs 1 {SHORT} native,locks")
+    assert status == exit_status.VALID
+    assert set(re.findall(r"seed 1 \((\w+)\): trace", output)) == {"client", "three"}
+    assert simulate("--seeds 1 --workloads etcd")[0] == exit_status.USAGE
+
+
 def test_campaign_resumes_from_its_results(
     simulate: Simulate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
