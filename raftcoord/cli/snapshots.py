@@ -16,7 +16,7 @@ import click
 
 from raftcoord import system
 from raftcoord.cli.backups import pruning
-from raftcoord.cli.backups.hazards import ancestors, hazards
+from raftcoord.cli.backups.hazards import ancestors, hazards, snapshot_hazards
 from raftcoord.cli.common import (
     AS_JSON,
     LOST_TRANSACTIONS,
@@ -178,7 +178,7 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
                 field="cluster.name",
             )
         require_new_name(settings.cluster, since)
-        lines = list(hazards(successor, former, since, settings))
+        lines = [*hazards(successor, former, since, settings), *snapshot_hazards(file, successor)]
         first = successor.found_after((former, *since))
         backups.make_data(
             RealEnvironment(),

@@ -5,6 +5,7 @@ warnings. The operator can act on them until the new cluster starts.
 """
 
 import glob
+import re
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -41,6 +42,7 @@ def hazards(state: Successor, cluster: str, since: Sequence[str], config: Config
         f"Tokens start at {max(inherited, floor, config.first_token)} or above, after those of"
         f" {', '.join([*known, *since])}. The first leader's clock must be right; this host's shows"
         f" {datetime.fromtimestamp(now, UTC):%Y-%m-%d %H:%M} UTC."
+        " Their columns need 64 bits: an `integer` overflows."
     )
     if config.first_token > max(inherited, floor):
         yield (
@@ -68,6 +70,15 @@ def hazards(state: Successor, cluster: str, since: Sequence[str], config: Config
                 f" all members with a new name and --after {name}."
             )
     yield from _revived_credentials(state)
+
+
+def snapshot_hazards(file: Path, state: Successor) -> Iterator[str]:
+    """Yield a warning for a node's own snapshot, which can be far older than its journal."""
+    if re.fullmatch(r"snapshot-\d{20}-[\d-]+\.snap", file.name):
+        yield (
+            f"! This is a node's snapshot, not a backup. It has {len(state.key_store.table)} keys,"
+            " and lacks every write that only the journal had, however old. Keep the data folders."
+        )
 
 
 def _moved_data(data: str) -> dict[Path, tuple[str, int]]:

@@ -1,6 +1,7 @@
 """`snapshot restore` warns of tokens that can go backwards, and of revived credentials."""
 
 import json
+import shutil
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -65,6 +66,12 @@ def restore(file: Path, name: str, *flags: str) -> list[str]:
     return [line for line in output.splitlines() if line.startswith("!")]
 
 
+def test_a_nodes_snapshot_is_not_taken_for_a_backup() -> None:
+    assert restore(backup_with(1), "second") == []
+    (warning,) = restore(snapshot_in("n1.second"), "third")
+    assert "not a backup. It has 0 keys" in warning
+
+
 @pytest.mark.parametrize("tokens", [1, 5, 9], ids=["older", "same", "newer"])
 def test_a_second_restore_of_any_backup_suggests_after(tokens: int) -> None:
     assert restore(backup_with(5), "second") == []
@@ -75,7 +82,7 @@ def test_a_second_restore_of_any_backup_suggests_after(tokens: int) -> None:
 
 def test_a_backup_of_the_restored_cluster_needs_no_after() -> None:
     restore(backup_with(5), "second")
-    file = snapshot_in("n1.second")
+    file = Path(shutil.copy(snapshot_in("n1.second"), "backup.snap"))
     assert json.loads(run("snapshot", "show", str(file), "--json"))["ancestors"] == ["orders"]
     assert restore(file, "third") == []
     (warning,) = restore(file, "fourth", "--after", "second")
