@@ -68,10 +68,10 @@ def can_stop(
 ) -> None:
     """Check that the cluster keeps serving if these members stop together.
 
-    A majority of the voters must remain that are ready, have caught up, have disk space, sync fast
-    enough for --ttl, and are connected to each other. Without MEMBER, all members must be such
-    voters, and any one of them must be able to stop. Problems of applications, memory and backups
-    do not count.
+    A majority of the voters must remain that are ready, have caught up, have intact files and disk
+    space, sync fast enough for --ttl, and are connected to each other. Without MEMBER, all members
+    must be such voters, and any one of them must be able to stop. Problems of applications, memory
+    and backups do not count.
 
     Asks every member, at --nodes or at the address that the others list; a member that does not
     answer does not count. Needs no credential. The check reserves nothing, so do not let two
@@ -184,6 +184,8 @@ def _defects(
         return
     if not is_voter or own["role"] == "learner":
         yield "is a learner, and does not vote yet"
+    if own.get("damaged"):
+        yield f"has a damaged file, and could not restart; {_SEE}"
     if own["full"]:
         yield "has a full disk"
     if is_slow(sync := own.get("sync_seconds", 0.0), ttl):
@@ -197,10 +199,12 @@ def _defects(
         yield f"is in term {own['term']}, and {latest['node']} in term {latest['term']}"
     if not own["ready"]:
         yield f"is not ready; {_SEE}"
-    if (missing := max(one["revision"] for one in earlier.views.values()) - own["revision"]) > 0:
+    # A host that is not connected may belong to a former cluster of the same name.
+    before = [earlier.views[one] for one in _connections(latest) & earlier.views.keys()]
+    if (missing := max((one["revision"] for one in before), default=0) - own["revision"]) > 0:
         yield f"is behind: it has not applied {missing} commands"
     # A follower of a released build reports that it is ready even while its disk hangs.
     if listed and latest["role"] == "leader":
-        missing = max(one["commit"] for one in earlier.views.values()) - (listed["match"] or 0)
+        missing = max((one["commit"] for one in before), default=0) - (listed["match"] or 0)
         if missing > 0:
             yield f"is behind: it has not acknowledged {missing} log entries"

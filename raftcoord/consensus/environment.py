@@ -82,7 +82,10 @@ class Disk(Protocol):
         """Return the sorted names in a folder, without the folder's path."""
 
     def exists(self, path: str) -> bool:
-        """Return whether the file or folder exists."""
+        """Return whether the file or folder exists. Raises OSError if it cannot tell."""
+
+    def identity(self, path: str) -> tuple[int, int]:
+        """Return the numbers of a path's file system and inode."""
 
     def make_dir(self, path: str) -> None:
         """Create the folder and its parents, unless they exist."""
@@ -249,7 +252,15 @@ class RealDisk:
         return sorted(os.listdir(path))
 
     def exists(self, path: str) -> bool:
-        return os.path.exists(path)
+        try:  # not os.path.exists, which also returns False for a folder that may not be read
+            os.stat(path)
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        return True
+
+    def identity(self, path: str) -> tuple[int, int]:
+        found = os.stat(path)
+        return found.st_dev, found.st_ino
 
     def make_dir(self, path: str) -> None:
         try:

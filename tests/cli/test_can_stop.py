@@ -203,3 +203,17 @@ def test_show_reports_a_connected_member_that_serves_no_client(members: Members)
     assert members.run("show").exit_code == 0, "the members' addresses may be private"
     members["n2"] = Overloaded("too many connections")
     assert "! n2 does not serve clients at n2:80: too many" in members.run("show").stdout
+
+
+def test_a_member_with_a_damaged_file_does_not_count(members: Members) -> None:
+    members["n2"]["damaged"] = True
+    assert members.stoppable() == ["n2"]
+    assert "! n2 has a damaged file, and could not restart" in members.run("can-stop", "n2").output
+
+
+def test_no_member_is_behind_a_former_clusters_host(members: Members) -> None:
+    members["n3"].update(leader=None, term=1, revision=10**15, commit=10**15)
+    for name in ("n1", "n2"):
+        members[name]["peers"]["n3"]["connected"] = False
+    done = members.run("can-stop", "n3")
+    assert (done.exit_code, "behind" in done.output) == (0, False)

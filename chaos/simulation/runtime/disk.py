@@ -326,6 +326,9 @@ class SimDisk:
     def exists(self, path: str) -> bool:
         return path in self._names or _is_root(path)
 
+    def identity(self, path: str) -> tuple[int, int]:
+        return 0, 0  # one file system, which is never unmounted
+
     def free(self, path: str) -> int:
         return UNLIMITED if self.capacity is None else max(self.capacity - self.used(), 0)
 

@@ -1,8 +1,9 @@
 """Replacement of a running node's damaged files from memory, which holds its whole state.
 
-1. If a journal file is damaged, allocate its replacement. A full disk fails here, and does no harm.
-2. Write a snapshot, unless an intact one has all applied entries.
-3. Write the term, the vote, that snapshot's marker and all later entries to the replacement.
+1. If a file is missing, create its folder again, unless its volume is gone.
+2. If a journal file is damaged, allocate its replacement. A full disk fails here, and does no harm.
+3. Write a snapshot, unless an intact one has all applied entries.
+4. Write the term, the vote, that snapshot's marker and all later entries to the replacement.
 
 The journal and the snapshotter delete the old files once the new ones are durable. A failed attempt
 is repeated for as long as a restart would read a damaged file.
@@ -17,8 +18,9 @@ from typing import Any, Final
 
 from raftcoord.consensus.raft.core import Core
 from raftcoord.consensus.raft.snapshotter import Snapshotter
+from raftcoord.consensus.storage.folders import DataFolders
 from raftcoord.consensus.storage.replacement import Replacement
-from raftcoord.consensus.storage.verification import StoredFile, Verifier
+from raftcoord.consensus.storage.verification import MISSING, StoredFile, Verifier
 
 _log = logging.getLogger("raftcoord.consensus")
 
@@ -40,6 +42,8 @@ class Repair:
         self.damaged: list[str] = []
         self.last_replaced: str | None = None
         self.verifier = Verifier(core.environment, self._presumed_intact, self._found)
+        self._folders = DataFolders(core.environment.disk, core.log.folder, core.snapshots.folder)
+        self._missing: set[str] = set()
         self._is_attempting = False
         self._retry_at = 0.0
         self._last_failure = ""
@@ -52,6 +56,7 @@ class Repair:
         for path in [path for path in self.damaged if path not in self._needed()]:
             _log.warning("%s: the damaged file %s has been replaced", core.me, path)
             self.damaged.remove(path)
+            self._missing.discard(path)
             self.last_replaced, self._last_failure = path, ""
         is_busy = self._is_attempting or core.log.is_replacing
         if self.damaged and not is_busy and core.now() >= self._retry_at:
@@ -76,15 +81,25 @@ class Repair:
         text = "%s: %s is damaged: %s; replacing it from memory, so do not stop this node"
         _log.error(text, core.me, path, problem)
         self.damaged.append(path)
+        if problem == MISSING:
+            self._missing.add(path)
         core.counters["damaged_files"] += 1
         marker = core.log.snapshot
         if marker is not None and path == core.snapshots.path(marker):
             self._snapshotter.damaged = marker
 
     def _attempt(self) -> None:
-        core = self._core
         self._is_attempting = True
-        if not any(file.path in self.damaged for file in core.log.stored_files()):
+        if self._missing:
+            self._core.environment.run(self._folders.restore, self._write_files, lane="bulk")
+        else:
+            self._write_files()
+
+    def _write_files(self, _: object = None, error: BaseException | None = None) -> None:
+        core = self._core
+        if error is not None:
+            self._end_attempt(str(error))
+        elif not any(file.path in self.damaged for file in core.log.stored_files()):
             self._snapshotter.snapshot_with(core.applied, lambda _: self._end_attempt())
         elif core.log.full:
             self._end_attempt("the disk is full")
@@ -109,4 +124,4 @@ class Repair:
         self._is_attempting, self._retry_at = False, core.now() + RETRY_DELAY
         if failure is not None and failure != self._last_failure:
             self._last_failure = failure
-            _log.warning("%s: the damaged journal cannot be replaced yet: %s", core.me, failure)
+            _log.warning("%s: the damaged files cannot be replaced yet: %s", core.me, failure)

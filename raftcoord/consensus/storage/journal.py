@@ -318,7 +318,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
 
     def allocate_replacement(self, done: JobDone) -> None:
         """Allocate a `Replacement` in the bulk lane, and pass it to `done`."""
-        disk, folder = self._environment.disk, self._folder
+        disk, folder = self._environment.disk, self.folder
         path, size = f"{self._segment.path}.tmp", max(self.segment_bytes, self._replacement_bytes)
 
         def allocate() -> Replacement:
@@ -372,7 +372,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         numbers = self._contents.drop_files(index, newest)
         for number in numbers:
             self._stored.pop(number, None)
-        paths = [f"{self._folder}/{segments.name(number)}" for number in numbers]
+        paths = [f"{self.folder}/{segments.name(number)}" for number in numbers]
         if paths:
             self._environment.run(lambda: self._remove(paths), self._removed, lane="bulk")
         return paths
@@ -381,7 +381,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         for path in paths:  # oldest first, so that a crash leaves no gap
             with suppress(FileNotFoundError):
                 self._environment.disk.remove(path)
-        self._environment.disk.sync_dir(self._folder)
+        self._environment.disk.sync_dir(self.folder)
 
     def _removed(self, _: None, error: BaseException | None) -> None:
         if error is not None:

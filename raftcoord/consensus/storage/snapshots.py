@@ -46,7 +46,7 @@ class Snapshots:
 
     def __init__(self, environment: Environment, path: str, *, cluster: str) -> None:
         self._disk = environment.disk
-        self._folder = path
+        self.folder = path
         self._cluster = cluster
         self._incoming: _Incoming | None = None
         self._downloads: Counter[str] = Counter()
@@ -65,7 +65,7 @@ class Snapshots:
 
     def path(self, marker: SnapshotMarker) -> str:
         """Return the path of a snapshot's file."""
-        return f"{self._folder}/{marker.name}"
+        return f"{self.folder}/{marker.name}"
 
     def write(
         self, meta: SnapshotMeta, chunks: Iterable[bytes], name: str | None = None
@@ -76,7 +76,7 @@ class Snapshots:
             OSError: the disk is full or has failed. No file is left under the snapshot's name.
         """
         name = name or self.name(meta.index, meta.term)
-        temporary = f"{self._folder}/{name}{_TEMPORARY}"
+        temporary = f"{self.folder}/{name}{_TEMPORARY}"
         file = self._create(temporary)
         try:
             size, crc = write_all(file, meta, chunks)
@@ -95,7 +95,7 @@ class Snapshots:
         Raises:
             DataMissing, DataDamaged, UnknownFormat, ConfigInvalid: see `load`.
         """
-        reader = Reader(self._disk.open, f"{self._folder}/{name}")
+        reader = Reader(self._disk.open, f"{self.folder}/{name}")
         try:
             meta = reader.meta(self._cluster)
             for _ in reader.chunks():
@@ -150,7 +150,7 @@ class Snapshots:
     def begin(self, marker: SnapshotMarker) -> None:
         """Start receiving a snapshot, abandoning any unfinished one."""
         self.abandon()
-        path = f"{self._folder}/{self.name(marker.index, marker.term)}.in{_TEMPORARY}"
+        path = f"{self.folder}/{self.name(marker.index, marker.term)}.in{_TEMPORARY}"
         self._incoming = _Incoming(marker, self._create(path), path)
 
     def put(self, offset: int, data: bytes) -> None:
@@ -213,12 +213,12 @@ class Snapshots:
         kept = {*keep}
         newest = max(kept, key=_sort_key, default=None)
         removed = []
-        for name in self._disk.list(self._folder):
+        for name in self._disk.list(self.folder):
             ours = name.startswith("snapshot-") and name.endswith((".snap", _TEMPORARY))
             older = newest is not None and _sort_key(name) < _sort_key(newest)
             unused = name not in kept and not self._downloads[name]
             if ours and unused and (newer or older):
-                self._remove(f"{self._folder}/{name}")
+                self._remove(f"{self.folder}/{name}")
                 removed.append(name)
         return removed
 
@@ -239,8 +239,8 @@ class Snapshots:
         return self._disk.open(path, create=True)
 
     def _publish(self, temporary: str, name: str) -> None:
-        self._disk.rename(temporary, f"{self._folder}/{name}")
-        self._disk.sync_dir(self._folder)
+        self._disk.rename(temporary, f"{self.folder}/{name}")
+        self._disk.sync_dir(self.folder)
 
 
 def _sort_key(name: str) -> tuple[str, int]:

@@ -21,6 +21,7 @@ STEP_BYTES: Final = 256 << 10
 """Bytes per job, and per call of `Verifier.advance`: 1.25 MiB/s at the driver's period."""
 PAUSE: Final = 60.0
 """Seconds between the end of one pass over all files and the start of the next."""
+MISSING: Final = "it is missing"
 _SHORTAGES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """Errors that say nothing about the file. The next pass reads it again."""
 
@@ -121,7 +122,9 @@ class Verifier:
 
         def done(problem: str | None, error: BaseException | None) -> None:
             self._is_reading = False
-            if isinstance(error, OSError) and error.errno not in _SHORTAGES:
+            if isinstance(error, FileNotFoundError):
+                problem = MISSING
+            elif isinstance(error, OSError) and error.errno not in _SHORTAGES:
                 problem = f"it cannot be read ({error.strerror})"
             is_needed = check.file.path in self._needed()  # compaction may have removed it
             if problem or error or not is_needed or check.offset == check.file.end:

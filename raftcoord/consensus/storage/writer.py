@@ -79,7 +79,7 @@ class JournalWriter:
         self.synced = 0
         self.synced_index = self.last_index = found.contents.last
         self._environment = environment
-        self._folder = folder
+        self.folder = folder
         self._owner = found.header.owner
         self._preallocator = preallocator
         self._contents = found.contents

@@ -89,6 +89,7 @@ def _view(context: AppContext, status: NodeStatus) -> schemas.Status:
             for alarm in context.machine.alarms
         ],
         "sync_seconds": status.sync_seconds,
+        "damaged": bool(status.damaged),
     }
 
 

@@ -121,6 +121,7 @@ class Status(StandIn):
         peers: the other members, by id.
         counters: counts of consensus events since the node started, for diagnosis.
         alarms: internal errors of the state machine.
+        damaged: whether it has a damaged file that it has not replaced yet.
     """
 
     node: _Node
@@ -143,6 +144,7 @@ class Status(StandIn):
     counters: dict[str, int]
     alarms: list[Alarm]
     sync_seconds: float
+    damaged: bool
 
 
 class ClusterMember(TypedDict):

@@ -203,10 +203,13 @@ def test_replacement_is_durable_before_a_restarted_member_writes_to_it() -> None
 
 
 @pytest.mark.parametrize("folder", [JOURNAL, SNAPSHOTS])
-def test_deleted_files_are_replaced(folder: str) -> None:
+@pytest.mark.parametrize("with_folder", [False, True])
+def test_deleted_files_are_replaced(folder: str, with_folder: bool) -> None:
     world = cluster()
     for name in world.disks["B"].list(folder):
         world.disks["B"].remove(f"{folder}/{name}")
+    if with_folder:
+        world.disks["B"]._change("remove", folder, lambda names: names.pop(folder, None))
     next_pass(world)
     restarts_unchanged(world)
 

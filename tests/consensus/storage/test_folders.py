@@ -1,13 +1,16 @@
 """New folders survive a power failure."""
 
 import errno
+import shutil
 from contextlib import suppress
+from pathlib import Path
 from random import Random
 
 import pytest
 
 from chaos.simulation.runtime.disk import Killed, SimDisk
-from raftcoord.consensus.storage.folders import make_folder
+from raftcoord.consensus.environment import RealDisk
+from raftcoord.consensus.storage.folders import DataFolders, make_folder
 
 
 def fail_sync(disk: SimDisk, patch: pytest.MonkeyPatch, after: int, error: BaseException) -> None:
@@ -43,3 +46,60 @@ def test_the_parent_of_a_provided_folder_may_refuse_the_sync(
     make_folder(disk, "volume")
     with pytest.raises(OSError, match="refused"):
         make_folder(disk, "volume/data")
+
+
+def running(data: Path, disk: RealDisk) -> DataFolders:
+    """Return the folders of a node that has started in `data`."""
+    folders = [str(data / name) for name in ("journal", "snapshots")]
+    for folder in folders:
+        make_folder(disk, folder)
+    assert disk.lock(f"{data}/lock")
+    return DataFolders(disk, *folders)
+
+
+@pytest.mark.parametrize("deleted", ["a", "a/data", "a/data/journal", "a/data/snapshots"])
+def test_deleted_folders_are_created_and_locked_again(tmp_path: Path, deleted: str) -> None:
+    data = tmp_path / "a/data"
+    folders = running(data, RealDisk())
+    for _ in range(2):
+        shutil.rmtree(tmp_path / deleted)
+        folders.restore()
+        assert sorted(path.name for path in data.iterdir()) == ["journal", "lock", "snapshots"]
+        assert not RealDisk().lock(f"{data}/lock")
+
+
+@pytest.mark.parametrize("beneath", ["another file system", "another folder"])
+def test_nothing_is_created_beneath_an_unmounted_volume(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, beneath: str
+) -> None:
+    disk, volume = RealDisk(), tmp_path / "volume"
+    folders = running(volume / "data", disk)
+    if beneath == "another folder":  # as after a bind mount
+        volume.rename(tmp_path / "unmounted")
+        volume.mkdir()
+    else:
+        shutil.rmtree(volume / "data")
+        monkeypatch.setattr(disk, "identity", lambda path: (-1, Path(path).stat().st_ino))
+    with pytest.raises(OSError, match="mount its volume again"):
+        folders.restore()
+    assert list(volume.iterdir()) == []
+
+
+def test_a_folder_that_another_process_has_locked_is_left_alone(tmp_path: Path) -> None:
+    folders = running(tmp_path, RealDisk())
+    shutil.rmtree(tmp_path / "journal")
+    (tmp_path / "lock").unlink()
+    assert RealDisk().lock(f"{tmp_path}/lock")
+    with pytest.raises(OSError, match="another process"):
+        folders.restore()
+    assert not (tmp_path / "journal").exists()
+
+
+def test_a_folder_that_may_not_be_read_is_not_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+    def stat(path: str) -> None:
+        raise PermissionError(errno.EACCES, "Permission denied", path)
+
+    with monkeypatch.context() as patch:
+        patch.setattr("os.stat", stat)
+        with pytest.raises(PermissionError):
+            RealDisk().exists("data/journal")
