@@ -14,6 +14,8 @@ COMPARED = 2
 """Lowest feature level at which members compare state digests. Below it, a member's build may store
 error messages in the state, and different wording would look like divergence.
 """
+VOTE_WITH_LOG_END = 6
+"""Lowest supported level of the builds whose votes repeat the end of the candidate's log."""
 
 
 @dataclass(frozen=True)
