@@ -39,7 +39,7 @@ async def test_late_rejection_states_the_remaining_time_of_the_callers_own_grant
         assert (again["type"], again["grant"]["expires_in"]) == ("already-held", 7.0)
 
 
-@pytest.mark.parametrize(("delay", "left"), [(50, "10"), (2_500, "7")])
+@pytest.mark.parametrize(("delay", "left"), [(0, "10"), (999, "10"), (1_000, "9"), (2_500, "8")])
 @in_loop
 async def test_late_etcd_response_states_the_remaining_whole_seconds(delay, left):
     async with served() as server:

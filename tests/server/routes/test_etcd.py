@@ -231,12 +231,17 @@ async def test_a_lease_is_a_session_that_deletes_its_keys():
         etcd = Etcd(server)
         lease = await etcd("lease/grant", TTL=1)
         number = lease["ID"]
-        assert (await server.get(f"/v1/sessions/{number}")).json()["ttl"] == int(lease["TTL"]) == 2
+        session = (await server.get(f"/v1/sessions/{number}")).json()
+        assert (session["ttl"], lease["TTL"]) == (2.999, "2")
+        assert (await etcd("lease/timetolive", ID=number))["grantedTTL"] == "2"
+        assert (await etcd("lease/grant", TTL=86_400))["TTL"] == "86400"
         await etcd.put(b"a", lease=number)
         assert (await etcd("lease/keepalive", ID=number))["result"]["TTL"] == "2"
         assert (await etcd("kv/lease/timetolive", ID=number, keys=True))["keys"] == ["YQ=="]
-        assert (await etcd("lease/leases"))["leases"] == [{"ID": number}]
-        server.node.advance(2_000)
+        assert (await etcd("lease/leases"))["leases"][0] == {"ID": number}
+        server.node.advance(2_998)
+        assert len(await etcd.keys()) == 1
+        server.node.advance(1)
         assert await etcd.keys() == []
         assert "TTL" not in (await etcd("lease/keepalive", ID=number))["result"]
         assert (await etcd("lease/timetolive", ID=number))["TTL"] == "-1"

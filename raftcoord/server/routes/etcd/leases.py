@@ -24,6 +24,12 @@ from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error, execute
 
 ETCD_MAX_TTL: Final = 9_000_000_000
 """Seconds above which etcd rejects a TTL, with the same error that clients expect from us."""
+ROUNDING: Final = 999
+"""Milliseconds that a lease lasts beyond its TTL.
+
+Responses state the remaining time in whole seconds, rounded down, and etcd's Go client gives a
+lease up after those. With this margin they state the whole TTL, and never more.
+"""
 LISTED_PER_YIELD: Final = 1_024
 _READ_SESSIONS: Final = Need("read", "sessions")
 
@@ -36,7 +42,8 @@ async def grant(context: AppContext, request: Request, message: Message) -> Body
     if seconds > longest:
         advice = "" if seconds > ETCD_MAX_TTL else f": raftcoord allows {longest} seconds"
         raise etcd_error(Code.OUT_OF_RANGE, f"too large lease TTL{advice}")
-    command = OpenSession(max(seconds * 1000, SessionBounds.SESSION_TTL_MIN))
+    ttl = max(seconds * 1000, SessionBounds.SESSION_TTL_MIN)
+    command = OpenSession(min(ttl + ROUNDING, SessionBounds.SESSION_TTL))
     opened = await execute(context, request, command, SessionOpened)
     left = of_new_session(opened, context.machine, context.gateway.clock_lag())
     return {"header": header(context), "ID": str(opened.id), "TTL": str(left // 1000)}
