@@ -192,6 +192,8 @@ class Sqlite(Portable):
         if self.wrapper is not None:
             await self._check_savepoint()
         await self._use(_begin)
+        if self.wrapper is not None:
+            _has_begun.add(self.wrapper.get_transaction())
 
     async def _check_savepoint(self) -> None:
         """Raise Misused if the release of a SQLAlchemy savepoint may commit the transaction.
@@ -201,7 +203,6 @@ class Sqlite(Portable):
         """
         root = self.wrapper.get_transaction()
         if not self.wrapper.in_nested_transaction():
-            _has_begun.add(root)
             return
         has_recipe = self.wrapper.dispatch.begin and await self._use(_is_in_autocommit)
         if not (root in _has_begun or has_recipe or await self._use(_is_always_open)):

@@ -156,3 +156,14 @@ def test_a_savepoint_whose_release_would_commit_is_rejected(outbox: Outbox, vari
         outbox.send(db, "rolled back")
     db.rollback()
     assert outbox.rows() == [(1,)]
+
+
+@through("sqlite session")
+def test_a_failed_begin_does_not_make_a_savepoint_safe(outbox: Outbox, variant: str) -> None:
+    db = outbox.database.connect(variant, timeout=0)
+    execute(outbox.db, "begin immediate")
+    with pytest.raises(Exception, match="database is locked"):
+        outbox.send(db, 1)
+    outbox.db.rollback()
+    with pytest.raises(Misused, match="before the savepoint"), db.begin_nested():
+        outbox.send(db, 1)
