@@ -17,9 +17,10 @@ import sys
 import threading
 import time
 import warnings
+import weakref
 from collections.abc import Callable, Iterable
 from queue import SimpleQueue
-from typing import Any, ClassVar, Final, NoReturn, Protocol
+from typing import Any, ClassVar, Final, NamedTuple, NoReturn, Protocol
 
 from raftcoord import system
 from raftcoord.errors import NodeError
@@ -66,6 +67,14 @@ class File(Protocol):
         """Close the file without syncing it."""
 
 
+class Inode(NamedTuple):
+    """A file or folder, regardless of its name. `device` identifies its file system."""
+
+    device: int
+    number: int
+    is_deleted: bool = False
+
+
 class Disk(Protocol):
     """File system. Paths may be absolute or relative."""
 
@@ -84,8 +93,11 @@ class Disk(Protocol):
     def exists(self, path: str) -> bool:
         """Return whether the file or folder exists. Raises OSError if it cannot tell."""
 
-    def identity(self, path: str) -> tuple[int, int]:
-        """Return the numbers of a path's file system and inode."""
+    def inode(self, path: str) -> Inode:
+        """Return what the path leads to now."""
+
+    def follow(self, path: str) -> Callable[[], Inode]:
+        """Return a function that describes this very file or folder, wherever it is by then."""
 
     def make_dir(self, path: str) -> None:
         """Create the folder and its parents, unless they exist."""
@@ -233,6 +245,10 @@ class RealFile:
         os.close(self._fd)
 
 
+def _inode_of(found: os.stat_result) -> Inode:
+    return Inode(found.st_dev, found.st_ino, is_deleted=found.st_nlink == 0)
+
+
 class RealDisk:
     """`Disk` backed by the operating system."""
 
@@ -258,9 +274,17 @@ class RealDisk:
             return False
         return True
 
-    def identity(self, path: str) -> tuple[int, int]:
-        found = os.stat(path)
-        return found.st_dev, found.st_ino
+    def inode(self, path: str) -> Inode:
+        return _inode_of(os.stat(path))
+
+    def follow(self, path: str) -> Callable[[], Inode]:
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+
+        def describe() -> Inode:
+            return _inode_of(os.fstat(descriptor))
+
+        weakref.finalize(describe, os.close, descriptor).atexit = False
+        return describe
 
     def make_dir(self, path: str) -> None:
         try:

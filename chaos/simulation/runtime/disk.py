@@ -17,6 +17,7 @@ from random import Random
 from typing import Literal
 
 from chaos.simulation.runtime.inodes import Inode, Resize, Write
+from raftcoord.consensus import environment
 from raftcoord.consensus.environment import UNLIMITED
 
 Moment = Literal["before", "middle", "after"]
@@ -326,8 +327,11 @@ class SimDisk:
     def exists(self, path: str) -> bool:
         return path in self._names or _is_root(path)
 
-    def identity(self, path: str) -> tuple[int, int]:
-        return 0, 0  # one file system, which is never unmounted
+    def inode(self, path: str) -> environment.Inode:
+        return environment.Inode(0, 0)  # nothing is unmounted, and no folder is moved
+
+    def follow(self, path: str) -> Callable[[], environment.Inode]:
+        return lambda: self.inode(path)._replace(is_deleted=not self.exists(path))
 
     def free(self, path: str) -> int:
         return UNLIMITED if self.capacity is None else max(self.capacity - self.used(), 0)

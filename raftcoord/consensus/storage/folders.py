@@ -2,7 +2,6 @@
 
 import errno
 import os
-from collections.abc import Iterator
 
 from raftcoord.consensus.environment import Disk
 
@@ -38,10 +37,11 @@ def _holds_only(disk: Disk, folder: str, child: str) -> bool:
 
 
 class DataFolders:
-    """The folders of a running node, and where they were when it started.
+    """The folders of a running node.
 
-    An unmounted volume looks like a deleted folder. Data that is written beneath it disappears at
-    the next mount, and the node would then return without its latest votes and entries.
+    A moved folder or an unmounted volume looks like a deleted folder. If the node continued in a
+    new one, and the old one came back, it would restart without its latest votes and entries. So
+    the node keeps its folders open, and replaces only one that is really deleted.
 
     Args:
         folders: the journal's and the snapshots', both in the data folder.
@@ -49,49 +49,37 @@ class DataFolders:
 
     def __init__(self, disk: Disk, *folders: str) -> None:
         self._disk = disk
-        self._folders = folders
         self._data = os.path.dirname(folders[0]) or "."
         self._lock = f"{self._data}/lock"
-        self._known: dict[str, tuple[int, int]] = {}
-        self._remember()
-
-    def _remember(self) -> None:
-        paths = {self._lock, *(path for folder in self._folders for path in _upwards(folder))}
-        self._known |= {
-            path: self._disk.identity(path) for path in filter(self._disk.exists, paths)
-        }
+        self._folders = {path: disk.follow(path) for path in (self._data, *folders)}
+        self._locked = disk.inode(self._lock) if disk.exists(self._lock) else None
 
     def restore(self) -> None:
         """Create the deleted folders, and lock the data folder again. Blocks.
 
-        Raises OSError if they would not be where they were.
+        Raises OSError if a folder is elsewhere, or if another process has the lock.
         """
-        for folder in self._folders:
-            self._check_place(folder)
-        make_folder(self._disk, self._data)
-        if self._lock in self._known:
-            if self._disk.exists(self._lock):
-                is_ours = self._disk.identity(self._lock) == self._known[self._lock]
-            else:
-                is_ours = self._disk.lock(self._lock)
-            if not is_ours:
-                raise OSError(f"another process has used {self._data}")
-        self._remember()  # now, because the next statement can fail on a full disk
-        for folder in self._folders:
-            make_folder(self._disk, folder)
-        self._remember()
+        for path in self._folders:
+            self._check_place(path)
+        for path in self._folders:
+            make_folder(self._disk, path)
+            self._folders[path] = self._disk.follow(path)
+            if path == self._data:
+                self._lock_again()
 
-    def _check_place(self, folder: str) -> None:
-        nearest = next(filter(self._disk.exists, _upwards(folder)))
-        device, inode = self._disk.identity(nearest)
-        # A bind mount shares its file system with the folder beneath, but not its inode.
-        is_same_parent = nearest == folder or (device, inode) == self._known[nearest]
-        if device != self._known[folder][0] or not is_same_parent:
-            raise OSError(f"{folder} is not where it was at the start: mount its volume again")
+    def _check_place(self, path: str) -> None:
+        old, nearest = self._folders[path](), path
+        while not self._disk.exists(nearest):
+            nearest = os.path.dirname(nearest) or "."
+        found = self._disk.inode(nearest)
+        is_unmoved = nearest == path and found == old
+        if not is_unmoved and not (old.is_deleted and found.device == old.device):
+            raise OSError(f"{path} was moved or unmounted: put it back")
 
-
-def _upwards(path: str) -> Iterator[str]:
-    """Yield a path, and then each folder that contains it."""
-    yield path
-    while (parent := os.path.dirname(path) or ".") != path:
-        yield (path := parent)
+    def _lock_again(self) -> None:
+        disk, path = self._disk, self._lock
+        if self._locked is None or (disk.exists(path) and disk.inode(path) == self._locked):
+            return
+        if not disk.lock(path):
+            raise OSError(f"another process has locked {self._data}")
+        self._locked = disk.inode(path)

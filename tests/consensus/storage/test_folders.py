@@ -68,21 +68,42 @@ def test_deleted_folders_are_created_and_locked_again(tmp_path: Path, deleted: s
         assert not RealDisk().lock(f"{data}/lock")
 
 
-@pytest.mark.parametrize("beneath", ["another file system", "another folder"])
-def test_nothing_is_created_beneath_an_unmounted_volume(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, beneath: str
+def test_a_folder_that_was_deleted_and_created_again_is_used(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    folders = running(data, RealDisk())
+    shutil.rmtree(data)
+    data.mkdir()
+    (data / "lock").touch()
+    folders.restore()
+    assert ((data / "journal").exists(), RealDisk().lock(f"{data}/lock")) == (True, False)
+
+
+@pytest.mark.parametrize("moved", ["a", "a/data", "a/data/journal"])
+@pytest.mark.parametrize("leaves_mount_point", [False, True])
+def test_a_moved_folder_is_not_replaced(
+    tmp_path: Path, moved: str, leaves_mount_point: bool
 ) -> None:
-    disk, volume = RealDisk(), tmp_path / "volume"
-    folders = running(volume / "data", disk)
-    if beneath == "another folder":  # as after a bind mount
-        volume.rename(tmp_path / "unmounted")
-        volume.mkdir()
-    else:
-        shutil.rmtree(volume / "data")
-        monkeypatch.setattr(disk, "identity", lambda path: (-1, Path(path).stat().st_ino))
-    with pytest.raises(OSError, match="mount its volume again"):
+    """It could come back, without the votes and entries since."""
+    folders = running(tmp_path / "a/data", RealDisk())
+    (tmp_path / moved).rename(tmp_path / "elsewhere")
+    if leaves_mount_point:
+        (tmp_path / moved).mkdir()
+    before = sorted(tmp_path.rglob("*"))
+    with pytest.raises(OSError, match="moved or unmounted"):
         folders.restore()
-    assert list(volume.iterdir()) == []
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+def test_a_deleted_folder_is_not_created_on_another_file_system(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    disk = RealDisk()
+    folders = running(tmp_path / "data", disk)
+    shutil.rmtree(tmp_path / "data")
+    monkeypatch.setattr(disk, "inode", lambda path: RealDisk().inode(path)._replace(device=-1))
+    with pytest.raises(OSError, match="moved or unmounted"):
+        folders.restore()
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_a_folder_that_another_process_has_locked_is_left_alone(tmp_path: Path) -> None:
