@@ -18,7 +18,7 @@ from raftcoord.client.json_values import warn_of_result
 from raftcoord.client.sagas import refusals
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import entered, scope
-from raftcoord.contrib.sql.operations.driver import Barrier, Discard, Driver, Progress
+from raftcoord.contrib.sql.operations.driver import Barrier, Discard, Driver
 from raftcoord.contrib.sql.orms import begin_hooks
 from raftcoord.contrib.sql.orms.state import Sessions, savepoint, transaction
 from raftcoord.contrib.sql.outbox import KEY_MARK, as_stored, to_json_value
@@ -52,8 +52,15 @@ class Step:
             the 16 KiB that the cluster keeps for the other participants.
     """
 
-    def __init__(self, message: Message, progress: Progress, table: str) -> None:
-        state, result, unfinished = progress
+    def __init__(
+        self,
+        message: Message,
+        state: str,
+        result: str,
+        unfinished: int,
+        *,
+        table: str = "raftcoord.steps",
+    ) -> None:
         self.message = message
         self._request = "undo" if message.decision == "abort" else "do"
         if message.decision == "commit" and message.ask is not None:
@@ -220,7 +227,7 @@ async def _step(db: Driver, message: Message) -> AsyncIterator[Step]:
                     progress = await db.lock_step(barrier, message.expires_in)
                     if progress is None:
                         continue
-                    current = Step(message, progress, db.steps_table)
+                    current = Step(message, *progress, table=db.steps_table)
                     with suppress(Discard):
                         async with db.around_block(), savepoint(db), sessions.block():
                             with current._block():
