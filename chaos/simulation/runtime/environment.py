@@ -1,5 +1,6 @@
 """Environment of a simulated process: virtual clock, simulated disk and seeded randomness."""
 
+import errno
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from functools import partial
@@ -136,6 +137,11 @@ class SimEnvironment:
             raise
         except Exception as error:  # noqa: BLE001 - passed to `done`
             failure = error
+        if isinstance(failure, OSError) and failure.errno == errno.EIO:
+            # If the injected error arrived later, the process would exit after the fault has ended.
+            # A stall before the job covers a call that fails only after a long time.
+            self._end_job(lane, latency, 0, result, failure)
+            return
         syncs_left = self.disk.syncs - before - 1 if lane == "journal" else 0
         end = partial(self._end_job, lane, latency, syncs_left, result, failure)
         self._hang(lane, frozenset(calls), end)

@@ -3,6 +3,7 @@
 import pytest
 
 from chaos.simulation.cluster.holder import Holder
+from chaos.simulation.cluster.recovery import heal_member
 from chaos.simulation.lasting_faults import slow_disks
 from chaos.simulation.runtime.disk import CALLS
 from raftcoord.consensus.raft.core import HANG
@@ -138,3 +139,16 @@ def test_idle_leader_hands_over_when_only_its_disk_still_hangs_after_a_common_st
         for name in followers:
             world.hosts[name].env.end_stall()
         world.until(lambda: world.leader() in followers, 2, "a follower leads")
+
+
+def test_injected_error_does_not_hang_beyond_the_end_of_its_fault():
+    with cluster() as (world, (leader, sick, _)):
+        host = world.hosts[sick]
+        host.env.hanging.add("sync")
+        host.disk.fail_next_sync = True
+        world.expect_stop(sick, "Input/output error")
+        ask(world, leader, "lock.acquire", name="job", owner="me", ttl=10)
+        world.until(lambda: not host.disk.fail_next_sync, 1, "the sync fails")
+        heal_member(world, sick)
+        world.run(1)
+        assert sick in world.alive()
