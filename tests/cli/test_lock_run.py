@@ -652,6 +652,18 @@ def test_the_watchdogs_sigstop_is_not_taken_for_ctrl_z(monkeypatch: pytest.Monke
     terminal.pass_foreground.assert_not_called()
 
 
+@pytest.mark.parametrize(("stop", "resumes"), [(signal.SIGSTOP, False), (signal.SIGTTIN, True)])
+def test_command_that_has_stopped_at_its_start_resumes_only_for_the_terminal(
+    monkeypatch: pytest.MonkeyPatch, stop: int, resumes: bool
+) -> None:
+    terminal, descendants = Mock(), Mock()
+    terminal.command_witness.received.return_value = set()
+    monkeypatch.setattr(os, "waitpid", Mock(return_value=(1, stop << 8 | 0x7F)))
+    with JobControl(terminal, Mock(), descendants, may_resume=lambda: True):
+        sent = [call.args for call in descendants.signal_group.call_args_list]
+    assert sent == ([(signal.SIGCONT,)] if resumes else [])
+
+
 def test_sigint_for_lock_run_alone_spares_the_calling_script(shell: Shell, tmp_path: Path) -> None:
     """It is no Ctrl-C, so the exit status is 130, which Python would report as -2 after a death."""
     words = shlex.split(f"{RUN} a -- {JOB}")

@@ -28,7 +28,10 @@ FILES = {
     "pager": 'read line; echo "page $line"; read key </dev/tty; echo "key $key"; echo >fifo',
     "descriptors": "for n in {3..40}; do [ -e /dev/fd/$n ] && echo $n; done",
     "foreground": "until read -r _ _ _ _ own _ _ fg _ </proc/$$/stat; [ $own = $fg ]; do :; done",
-    "stops": "(until grep -q '^State:.T' /proc/$$/status; do :; done; echo halted) & kill -STOP $$",
+    # `lock run` sends one SIGCONT before it passes the foreground. That could undo an earlier stop.
+    "stops": """
+        . ./foreground
+        (until grep -q '^State:.T' /proc/$$/status; do :; done; echo halted) & kill -STOP $$""",
     "beside": '$LOCK sh -c "echo runs; read _ <fifo" & read _; read a; echo "got $a"; echo >fifo',
     "pauses": """
         $LOCK sh -c 'exec 3<>fifo; echo runs; read a <&3; echo got-$a' & read _
