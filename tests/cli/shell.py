@@ -7,6 +7,7 @@ import pty
 import select
 import signal
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from tests.client.harness import WAIT_TIMEOUT
@@ -40,6 +41,16 @@ class Shell:
             self.text += os.read(self._terminal, 4_096).decode(errors="replace")
         before, _, self.text = self.text.partition(text)
         return before
+
+    def has_running_process(self) -> bool:
+        """Return whether a process of the shell's session runs, or waits for a processor."""
+        for pid in filter(str.isdigit, os.listdir("/proc")):
+            with suppress(OSError):  # the process has ended
+                fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2]
+                state, _, _, session, *_ = fields.split()
+                if state == b"R" and int(session) == self.pid:
+                    return True
+        return False
 
     def close(self) -> None:
         os.kill(self.pid, signal.SIGHUP)

@@ -179,6 +179,10 @@ def test_habit(shell: Shell, habit: str) -> None:
     for keys, output in HABITS[habit]:
         shell.type(keys)
         shell.shows(output)
+        if keys == CTRL_Z:
+            # The prompt appears once flock has stopped. Until its command stops too, a read that
+            # the command has begun can take the next key.
+            wait_for(lambda: not shell.has_running_process(), "the whole job has stopped")
 
 
 def test_ctrl_c_ends_a_loop_that_waits_for_the_lock(
