@@ -10,6 +10,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from raftcoord.local import processes
 from tests.client.harness import WAIT_TIMEOUT
 
 CTRL_C, CTRL_D, CTRL_Z, CTRL_BACKSLASH = "\x03", "\x04", "\x1a", "\x1c"
@@ -44,11 +45,10 @@ class Shell:
 
     def has_running_process(self) -> bool:
         """Return whether a process of the shell's session runs, or waits for a processor."""
-        for pid in filter(str.isdigit, os.listdir("/proc")):
+        for pid in processes.parents():
             with suppress(OSError):  # the process has ended
-                fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2]
-                state, _, _, session, *_ = fields.split()
-                if state == b"R" and int(session) == self.pid:
+                state, _, _, session, *_ = processes._stat(pid)
+                if state == "R" and int(session) == self.pid:
                     return True
         return False
 

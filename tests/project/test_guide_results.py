@@ -29,7 +29,7 @@ def test_key_examples_read_what_they_wrote(port: int) -> None:
 
 
 def ship(cluster: MemoryCluster, while_shipping: Callable[[], None] = lambda: None) -> list[str]:
-    """Run the example of the guide to errors without its waits, and return what it prints."""
+    """Run the example of the guide to errors with short time limits, and return its output."""
     printed: list[str] = []
 
     def record(line: str) -> None:
