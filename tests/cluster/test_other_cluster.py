@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from raftcoord.commands import LEVELS
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, OwnNodes
 from tests.released import FIRST, ROOT, V0_4_0, V0_5_0, released_build
@@ -38,8 +37,9 @@ def refuses(nodes, name):
     return any(REFUSAL in text for text in problems)
 
 
-def wait_for_level(nodes, level):
-    wait_for(lambda: all(nodes.status(name)["level"] == level for name in nodes.running), "level")
+def wait_for_origin(nodes):
+    """Wait for the origin, which the leader appends only after it has applied the new level."""
+    wait_for(lambda: all(nodes.status(name)["origin"] for name in NAMES), "each node's origin")
 
 
 @pytest.mark.parametrize(
@@ -113,8 +113,9 @@ def test_upgraded_clusters_with_one_name_and_secret_refuse_each_other(nodes, rel
                 shutil.copytree(nodes.folder / "data-n3", nodes.folder / f"{folder}-lagging")
             nodes.start(name)
             nodes.ready(*NAMES)
-        wait_for_level(nodes, LEVELS.highest)
-        for number in range(3):  # the origin precedes these, and each node knows of its commit
+        wait_for_origin(nodes)
+        # The commit index has no sync of its own: these entries take it to each node's disk.
+        for number in range(3):
             assert acquire(nodes, NAMES[number], folder, f"lock-{number}") == 200
         nodes.stop(*NAMES)
         (nodes.folder / "data-n3").rename(nodes.folder / folder)
