@@ -152,7 +152,12 @@ class Interruption:
 
 
 def fail_writes(cluster, fault):
-    cluster.do(lambda server: server.node.faults.extend([fault] * 10_000))
+    if fault == "no-leader":
+        # If only its proposals were rejected, the node would retry them. A retry that is in flight
+        # when the request times out makes the outcome unknown.
+        cluster.stop_leading()
+    else:
+        cluster.do(lambda server: server.node.faults.extend([fault] * 10_000))
 
 
 def assert_rejected(post, part, error, status):
@@ -226,6 +231,7 @@ def test_commit_counts_despite_a_failed_release(post, part, raftcoord_cluster, m
     assert outage.has_struck
     assert taken(part) == 1
     raftcoord_cluster.do(lambda server: server.node.faults.clear())
+    raftcoord_cluster.lead_again()
     raftcoord_cluster.hang_up()
     assert post(part) == (200, {"pieces": PIECES - 2}), "the lock is free after the outage"
 

@@ -175,7 +175,9 @@ def test_response_matches_the_database_after_each_fault(
     environment: Environment, shop: Server, tmp_path: Path, recipe: str
 ) -> None:
     def impatient(code: str) -> str:
-        return code.replace("Client()", "Client(retry_timeout=1)")
+        # A node gives up after 5 s, so this allows two attempts. They end 4 s before the acquire's
+        # own time limit, which would interrupt the second one and make its outcome unknown.
+        return code.replace("Client()", "Client(retry_timeout=4)")
 
     write_django_project(tmp_path, impatient(DJANGO))
     for name, code in {"sqlalchemy": SQLALCHEMY, "fastapi": FASTAPI, "flask": FLASK}.items():
