@@ -92,12 +92,13 @@ class _Worker(Generic[T, R]):
 
     def __init__(self, work: Callable[[T], R], task: T, cpu_limit: float) -> None:
         self.task = task
-        self.deadline = time.monotonic() + cpu_limit * WALL_FACTOR + GRACE
         self.pipe, sender = _CONTEXT.Pipe(duplex=False)
         arguments = (work, task, cpu_limit, sender)
         self.process = _CONTEXT.Process(target=_serve, args=arguments, daemon=True)
         with sender:
             self.process.start()
+        # The first start waits for the fork server's imports, which are no part of the task.
+        self.deadline = time.monotonic() + cpu_limit * WALL_FACTOR + GRACE
 
     def finish(self) -> R | Lost:
         """Take the result, if there is one, and end the process."""

@@ -2,6 +2,7 @@
 
 import os
 import signal
+from types import SimpleNamespace
 
 import pytest
 
@@ -37,7 +38,7 @@ def test_failed_worker_loses_only_its_own_task(task: str, clue: str, late: bool)
     assert isinstance(lost, Lost)
     assert clue in lost.why
     assert lost.late == late
-    assert all(isinstance(process, int) for process in results.values())
+    assert all(isinstance(process, int) for process in results.values()), results
     assert len(set(results.values())) == 3, "a process ran two tasks"
 
 
@@ -46,6 +47,20 @@ def test_unresponsive_worker_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
     ((_, lost),) = run_each(work, ["SIGSTOP"], jobs=1, cpu_limit=0.1)
     assert isinstance(lost, Lost)
     assert lost.late
+
+
+def test_slow_start_does_not_count_towards_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    now, start = 0.0, pool._CONTEXT.Process.start
+
+    def start_slowly(process) -> None:
+        nonlocal now
+        start(process)
+        now += 3600
+
+    monkeypatch.setattr(pool, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(pool._CONTEXT.Process, "start", start_slowly)
+    ((_, lost),) = run_each(work, ["loop"], jobs=1, cpu_limit=0.2)
+    assert "in work" in lost.why, "the worker was killed before its own timer fired"
 
 
 def test_tasks_are_taken_only_when_a_worker_can_start() -> None:
