@@ -7,10 +7,11 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any
 
-from cluster.harness.waiting import PATIENCE
+from cluster.harness.waiting import PATIENCE, wait_for
 from tests.cluster.load import ask
 
 KEY = b64encode(b"service/a").decode()
+TTL = 3600
 
 
 class EtcdClient:
@@ -22,7 +23,7 @@ class EtcdClient:
 
     def __init__(self, port: int) -> None:
         self._ports = {number: port + number - 1 for number in (1, 2, 3)}
-        self._lease = self._call(1, "lease/grant", TTL=3600)["ID"]
+        self._lease = self._call(1, "lease/grant", TTL=TTL)["ID"]
         self._values: list[bytes] = []
         self._first_revision = self._put(1)
 
@@ -34,7 +35,8 @@ class EtcdClient:
         """
         with self._watch(number % 3 + 1) as values:
             yield
-            assert self._call(number, "lease/keepalive", ID=self._lease)["result"]["TTL"] == "3600"
+            # A node subtracts its own lag, which can exceed a second on a busy machine.
+            wait_for(lambda: self._renew(number) == TTL, "a renewal for the whole TTL")
             assert self._call(number, "lease/timetolive", ID=self._lease, keys=True)["keys"] == [
                 KEY
             ]
@@ -50,6 +52,12 @@ class EtcdClient:
 
     def _call(self, number: int, path: str, **request: Any) -> Any:
         return ask(self._ports[number], "POST", f"/v3/{path}", request)
+
+    def _renew(self, number: int) -> int:
+        """Renew the lease, and return the seconds that it has left."""
+        left = int(self._call(number, "lease/keepalive", ID=self._lease)["result"]["TTL"])
+        assert TTL - PATIENCE < left <= TTL, left
+        return left
 
     def _put(self, number: int) -> str:
         """Write a new value, and return its revision."""
