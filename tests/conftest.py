@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from raftcoord.client.transport.nodes import Nodes
 from tests.project.runner import FAILED_CHECKS
 
 pytest_plugins = [
@@ -68,6 +69,18 @@ def _freeze_earlier_objects() -> None:
     """
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture
+def patient_connecting(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a client with a very short `retry_timeout` connect even on a busy machine.
+
+    That timeout also limits connecting. Use this in tests of what happens afterwards.
+    """
+    connect = Nodes.connect
+    monkeypatch.setattr(
+        Nodes, "connect", lambda nodes, until, **_: connect(nodes, until, patient=True)
+    )
 
 
 def _failed_checks() -> str:

@@ -9,7 +9,6 @@ from itertools import pairwise
 import pytest
 
 import raftcoord.client
-from cluster.harness.waiting import wait_for
 from raftcoord import errors
 from raftcoord.client import Client, LockTimeout, RaftcoordError, Unauthenticated
 from raftcoord.client.runtime.logs import LOGGERS
@@ -89,14 +88,10 @@ def test_log_records_escape_names(logger: str, caplog: pytest.LogCaptureFixture)
     assert caplog.messages == [f"{ESCAPED} failed 2 times"]
 
 
+@pytest.mark.usefixtures("patient_connecting")
 def test_a_rejection_is_raised_although_another_node_is_down(cluster: InspectedCluster) -> None:
     with cluster.client() as admin:
         admin._core.request("POST", "/v1/access:begin", {"identity": "admin"})
     nodes = f"127.0.0.1:{free_port(1)},{cluster.address}"
-
-    def is_rejected() -> bool:  # a busy node may not respond within the timeout
-        with Client(nodes, retry_timeout=0.3) as client, pytest.raises(RaftcoordError) as caught:
-            client.lock("a").contenders()
-        return caught.type is Unauthenticated
-
-    wait_for(is_rejected, "the rejection is raised")
+    with Client(nodes, retry_timeout=0.3) as client, pytest.raises(Unauthenticated):
+        client.lock("a").contenders()

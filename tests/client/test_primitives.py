@@ -145,6 +145,7 @@ def test_an_unclosed_watch_logs_no_error(cluster: InspectedCluster) -> None:
     assert asyncio.run(scenario()) == []
 
 
+@pytest.mark.usefixtures("patient_connecting")
 def test_a_watch_resumes_after_a_long_outage(
     driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -7,6 +7,8 @@ import pytest
 from raftcoord.testing import MemoryCluster
 from tests.project.reader import examples, run_example
 
+pytestmark = pytest.mark.usefixtures("patient_connecting")
+
 
 @pytest.fixture
 def cluster() -> Iterator[MemoryCluster]:

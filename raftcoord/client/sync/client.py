@@ -62,8 +62,9 @@ class Client(Forkable, Handle):
     renewals, releases and votes pass. Time in that queue counts towards `wait`. If `wait` ends
     there, the acquire makes one attempt, like `try_lock`.
 
-    **Time limits.** `retry_timeout` starts at the first failure and interrupts no attempt, so a
-    request can take 20 seconds more. An acquire can take 5 seconds more, on top of its `wait`.
+    **Time limits.** `retry_timeout` limits connecting, so allow it a second or more. Otherwise it
+    starts at the first failure and interrupts no attempt, so a request can take 20 seconds more.
+    An acquire can take 5 seconds more, on top of its `wait`.
     `request_timeout` does interrupt an attempt, and also limits the opening of a watch, and each
     page of a mirror's download. Cleanup and background work are exempt, so leaving a `with lock:`
     block can take longer. Choose a limit well above the round trip to each node, because the client

@@ -79,6 +79,7 @@ def test_cancel_interrupts_a_fast_path_wait(driver: Driver) -> None:
     driver.run(scenario)
 
 
+@pytest.mark.usefixtures("patient_connecting")
 def test_the_fast_path_times_out_and_releases_a_late_grant(
     driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 import pytest
@@ -238,14 +237,12 @@ def test_operations_succeed_despite_lost_responses(
 
 
 @pytest.mark.parametrize("name", OPERATIONS)
+@pytest.mark.usefixtures("patient_connecting")
 def test_nothing_that_was_done_is_reported_as_failed(driver: Driver, name: str) -> None:
     wanted = OPERATIONS[name]
 
     async def scenario(driver: Driver) -> None:
-        while True:
-            with suppress(Unavailable):  # the short timeout also limits connecting
-                prepared = await wanted.prepare(driver)
-                break
+        prepared = await wanted.prepare(driver)
         proxy_of(driver).fail_writes("error page")
         with pytest.raises(RaftcoordError) as raised:
             await wanted.act(driver, prepared)

@@ -46,6 +46,7 @@ def limit(rate: int) -> Callable[[InMemoryServer], None]:
     return lambda server: object.__setattr__(server.context, "quotas", quotas)
 
 
+@pytest.mark.usefixtures("patient_connecting")
 def test_an_acquire_waits_out_a_rate_limit(cluster: InspectedCluster) -> None:
     cluster.do(limit(1))
     begun = time.monotonic()
@@ -54,6 +55,7 @@ def test_an_acquire_waits_out_a_rate_limit(cluster: InspectedCluster) -> None:
         assert time.monotonic() - begun > 1.5
 
 
+@pytest.mark.usefixtures("patient_connecting")
 def test_a_release_waits_for_a_rate_limit(cluster: InspectedCluster) -> None:
     with Client(cluster.address, retry_timeout=0.2) as client:
         grant = client.lock("a").acquire()
@@ -64,6 +66,7 @@ def test_a_release_waits_for_a_rate_limit(cluster: InspectedCluster) -> None:
     assert quotas.refused
 
 
+@pytest.mark.usefixtures("patient_connecting")
 def test_a_rate_limit_is_the_error_if_the_time_is_over(cluster: InspectedCluster) -> None:
     cluster.do(limit(1))
     # Connecting uses up this second's quota.
@@ -72,6 +75,7 @@ def test_a_rate_limit_is_the_error_if_the_time_is_over(cluster: InspectedCluster
             client.once("report", "monday")
 
 
+@pytest.mark.usefixtures("patient_connecting")
 def test_a_watch_resumes_after_a_rate_limit(driver: Driver) -> None:
     async def scenario(driver: Driver) -> None:
         watch = await driver.call(driver.client.watch("rings/").ready())
@@ -89,6 +93,7 @@ def test_a_watch_resumes_after_a_rate_limit(driver: Driver) -> None:
     driver.run(scenario, retry_timeout=0.2)
 
 
+@pytest.mark.usefixtures("patient_connecting")
 def test_too_many_connections_are_the_cause(cluster: InspectedCluster) -> None:
     cluster.do(lambda server: setattr(server.http_server, "_per_address", 1))
     with Client(cluster.address) as first, first.lock("a"):
@@ -120,6 +125,7 @@ def test_a_lock_says_why_it_could_not_be_renewed(cluster: InspectedCluster) -> N
         ("unsent", Unavailable, r"HTTP 502 \(text/html\) came from a proxy, not from a"),
     ],
 )
+@pytest.mark.usefixtures("patient_connecting")
 def test_a_proxy_is_named_as_the_cause(
     cluster: InspectedCluster, fault: str, kind: type[Exception], text: str
 ) -> None:

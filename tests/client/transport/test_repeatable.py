@@ -24,6 +24,7 @@ def lose_responses_to_writes(monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["build", "check", "lookup", "keepalive"])
+@pytest.mark.usefixtures("patient_connecting")
 def test_lost_response_to_a_write_is_an_unknown_outcome_for_any_name(driver, name):
     async def scenario(driver):
         with pytest.raises(OutcomeUnknown):
@@ -34,6 +35,7 @@ def test_lost_response_to_a_write_is_an_unknown_outcome_for_any_name(driver, nam
     driver.run(scenario, retry_timeout=0.3)
 
 
+@pytest.mark.usefixtures("patient_connecting")
 def test_lost_response_to_a_new_session_leaves_no_doubt_about_the_lock(driver):
     async def scenario(driver):
         with pytest.raises(Unavailable):

@@ -30,6 +30,7 @@ def listed(database: Database, *gids: str) -> list[str]:
     return sorted(gids if database.kind == "postgres" else map(xid_of, gids))
 
 
+@pytest.mark.usefixtures("patient_connecting")
 def test_recovery_finishes_parts_after_an_unknown_outcome(
     bank: Bank, raftcoord_cluster: MemoryCluster
 ) -> None:
