@@ -483,6 +483,30 @@ def test_the_command_is_killed_while_lock_run_is_stopped(
         assert process.wait(WAIT_TIMEOUT) == 76
 
 
+def test_a_shell_does_not_outlive_its_step_if_its_group_is_unknown(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The watchdog lacks the group if `lock run` is stopped just after it starts the command."""
+    require_linux("the state of a process")
+    descendants, send = Descendants("_MARK_OF_THIS_TEST", os.getsid(0)), Identity.send
+    environment = os.environ | {"_MARK_OF_THIS_TEST": "1"}
+    command = ["sh", "-c", f"{STEP}; :"]
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE) as shell:
+        step, parent = Identity.of(int(shell.stdout.readline())), Identity.of(shell.pid)
+
+        def send_slowly(process: Identity, number: signal.Signals) -> bool:
+            was_running = send(process, number)
+            if process == step and number == signal.SIGKILL:
+                wait_for(lambda: not parent.is_alive() or is_stopped(parent), "the shell")
+            return was_running
+
+        searches = iter([dict.fromkeys([step, parent], os.getpgid(0))])
+        monkeypatch.setattr(descendants, "search", lambda: next(searches, {}))
+        monkeypatch.setattr(Identity, "send", send_slowly)
+        descendants.kill()
+    assert shell.returncode == -signal.SIGKILL
+
+
 def suspend_for_a_lease(here: InspectedCluster, process: subprocess.Popen[Any], ttl: int) -> None:
     """Stop `lock run`, and let its lease pass in both real time and cluster time."""
     process.send_signal(signal.SIGSTOP)

@@ -115,9 +115,17 @@ class Descendants:
             self.signal_group(signal.SIGKILL)
         self.group = None
         deadline = time.monotonic() + KILL_TIMEOUT
-        while sum(_send(one, signal.SIGKILL) for one in running) and time.monotonic() < deadline:
+        while _kill_together(running) and time.monotonic() < deadline:
             time.sleep(0.01)
             running = self.search()
+
+
+def _kill_together(running: Collection[Identity]) -> bool:
+    """Kill the processes, and return whether any was still running."""
+    # A shell that sees its step die would start the next one, or exit with status 0.
+    for one in running:
+        _send(one, signal.SIGSTOP)
+    return sum(_send(one, signal.SIGKILL) for one in running) > 0
 
 
 def _send(process: Identity, number: signal.Signals) -> bool:
