@@ -3,7 +3,8 @@
 1. Create the deleted folders again. A moved or unmounted one stays damage.
 2. If a journal file is damaged, allocate its replacement. A full disk fails here, and does no harm.
 3. Write a snapshot, unless an intact one has all applied entries.
-4. Write the term, the vote, that snapshot's marker and all later entries to the replacement.
+4. Wait for the journal's spare file, whose number the replacement takes.
+5. Write the term, the vote, that snapshot's marker and all later entries to the replacement.
 
 The journal and the snapshotter delete the old files once the new ones are durable. A failed attempt
 is repeated for as long as a restart would read a damaged file.
@@ -156,17 +157,22 @@ class Repair:
     def _allocated(self, replacement: Any, error: BaseException | None) -> None:
         if error is not None:
             self._end_attempt(str(error))
-        else:
-            self._snapshotter.snapshot_with(self._core.applied, partial(self._replace, replacement))
+            return
+        core = self._core
+        replace = partial(self._replace, replacement)
+        # On a slow disk, steady writes take each spare file as soon as it exists. An attempt that
+        # did not wait for the next one would never find any.
+        self._snapshotter.snapshot_with(core.applied, lambda _: core.log.after_allocation(replace))
 
-    def _replace(self, replacement: Replacement, _: object) -> None:
+    def _replace(self, replacement: Replacement) -> None:
         """Replace the journal. If the snapshot has failed, more entries go into the new file."""
         core = self._core
-        failure = core.log.replace_files(replacement)
-        if failure is None:
-            self._is_displaced = False
-        self._end_attempt(failure)
-        core.host.wake()
+        with core.stop_on_error():
+            failure = core.log.replace_files(replacement)
+            if failure is None:
+                self._is_displaced = False
+            self._end_attempt(failure)
+            core.host.wake()
 
     def _end_attempt(self, failure: str | None = None) -> None:
         self._is_attempting, self._retry_at = False, self._core.now() + RETRY_DELAY

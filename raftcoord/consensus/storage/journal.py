@@ -11,7 +11,7 @@ memory, and the driver writes them off the loop:
 """
 
 import errno
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, overload
@@ -339,10 +339,15 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
 
         self._environment.run(allocate, done, lane="bulk")
 
+    def after_allocation(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once the spare file exists or the disk is full, before anyone appends."""
+        self._preallocator.when_idle(callback)
+
     def replace_files(self, replacement: Replacement) -> str | None:
         """Continue in `replacement`, which gets all state from the marked snapshot on.
 
-        The next job writes it. The other files are removed after that job.
+        The next job writes it. The other files are removed after that job. It needs the spare
+        file: see `after_allocation`.
 
         Returns:
             None, or why this is impossible now. The replacement is then discarded.
@@ -360,7 +365,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         if needed > replacement.size or not self._preallocator.free_bytes:
             self._replacement_bytes = max(self._replacement_bytes, 2 * needed)
             self._environment.run(partial(replacement.discard, disk), lambda *_: None, lane="bulk")
-            return "it needs another file"
+            return "it needs a larger file" if needed > replacement.size else "the disk is full"
         # The replacement takes the spare file's number and name, even if that has been deleted.
         segment = self._preallocator.next(0)
         assert segment.file is not None

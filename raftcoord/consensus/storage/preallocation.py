@@ -87,6 +87,7 @@ class Preallocator:
         self._spare = Segment(folder, number, segment_bytes)
         self._planned: deque[Segment] = deque([self._spare])
         self._busy = False
+        self._on_idle: Callable[[], None] | None = None
         self.full = False
         self.wake: Callable[[], None] = lambda: None
         self.reserve: Callable[[], int] = lambda: 0
@@ -149,6 +150,20 @@ class Preallocator:
         self.work()
         return segment
 
+    def when_idle(self, callback: Callable[[], None]) -> None:
+        """Call `callback` as soon as the spare file exists, or the disk has no space for it.
+
+        The call precedes `wake`, so no waiting record can take the file first.
+        """
+        assert self._on_idle is None
+        self._on_idle = callback
+        self._report_idle()
+
+    def _report_idle(self) -> None:
+        if not self._busy and (callback := self._on_idle) is not None:
+            self._on_idle = None
+            callback()
+
     def work(self) -> None:
         """Start allocating the next planned file, unless an allocation is running."""
         if self._busy or not self._planned:
@@ -164,6 +179,7 @@ class Preallocator:
             self._busy = False
             if error is not None:
                 self._failed(error)
+                self._report_idle()
                 return
             self.free_disk = max(self.free_disk - (size - segment.allocated), 0)
             segment.file, segment.allocated = made, size
@@ -171,6 +187,7 @@ class Preallocator:
             if segment.ready:
                 self._planned.popleft()
             self.work()
+            self._report_idle()
             self.wake()
 
         self._environment.run(lambda: self._prepare(segment.path, file, size), done, lane="bulk")

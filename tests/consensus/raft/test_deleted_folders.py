@@ -61,6 +61,48 @@ def test_member_that_needs_a_file_before_it_notices_the_deletion_heals(folder: s
     restarts_with(world, LARGE)
 
 
+@pytest.mark.parametrize("name", ["A", "B"], ids=["leader", "follower"])
+def test_member_heals_while_writes_take_each_spare_file_at_once(name: str) -> None:
+    world = cluster()
+    environment, healing = world.members[name].environment, world[name].repair
+    environment.hold("bulk", "fork")
+    delete(world.disks[name], JOURNAL)
+    for _ in range(300):
+        world.propose("A", *LARGE[:4])  # more than a journal file holds
+        world.pump(rounds=2, dt=0.05)
+        healing.check()
+        environment.release(1)
+        if healing.last_replaced and not healing.damaged:
+            break
+    else:
+        pytest.fail(f"still damaged: {healing.damaged}")
+    acknowledged = world[name].core.log.synced_index
+    assert world.restart(name, power=True).journal.last_index >= acknowledged
+
+
+def test_disk_that_fills_while_a_repair_waits_for_the_spare_file_only_delays_it(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    world = cluster()
+    environment, disk = world.members["B"].environment, world.disks["B"]
+    delete(disk, JOURNAL)
+    environment.hold("fork")
+    look(world)
+    environment.hold("bulk")
+    environment.release(1)  # the snapshot is written, and its description waits
+    write(world, LARGE[:4])
+    environment.release(1)
+    assert world["B"].core.log.is_allocating
+    disk.capacity = disk.used()
+    environment.release()
+    assert "cannot be replaced yet" in caplog.text
+    assert not [file for file in disk.list(JOURNAL) if file.endswith(".tmp")]
+    disk.capacity = None
+    retry(world)
+    retry(world)
+    restarts_with(world, LARGE[:4])
+
+
 def test_folder_that_is_deleted_just_before_a_file_is_created_in_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
