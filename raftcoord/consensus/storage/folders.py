@@ -43,13 +43,17 @@ class DataFolders:
     new one, and the old one came back, it would restart without its latest votes and entries. So
     the node keeps its folders open, and replaces only one that is really deleted.
 
-    After the start, only the bulk lane uses this object.
+    After the start, only the bulk lane calls the methods.
 
     Args:
         journal: the journal's folder, which is in the data folder.
+
+    Attributes:
+        restorations: how often a deleted folder has been created again.
     """
 
     def __init__(self, disk: Disk, journal: str) -> None:
+        self.restorations = 0
         self._disk = disk
         self._data = os.path.dirname(journal) or "."
         self._lock = f"{self._data}/lock"
@@ -99,6 +103,7 @@ class DataFolders:
             raise OSError(f"{path} was moved or unmounted: {remedy}")
 
     def _create(self, path: str) -> None:
+        self.restorations += 1
         make_folder(self._disk, path)
         self.add(path)
 

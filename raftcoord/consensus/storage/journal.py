@@ -335,7 +335,8 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         path, size = f"{self._segment.path}.tmp", max(self.segment_bytes, self._replacement_bytes)
 
         def allocate() -> Replacement:
-            return Replacement(path, prepare(disk, folder, path, None, size), size)
+            file = prepare(disk, folder, path, None, size)
+            return Replacement(path, file, size=size, restorations=self.folders.restorations)
 
         self._environment.run(allocate, done, lane="bulk")
 
@@ -362,10 +363,13 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         header = segments.encode_header(msgspec.structs.replace(checkpoint, next=first), number)
         end = written_size(header, entries)
         needed = end + self._reserved + records.SYNCED_SIZE
-        if needed > replacement.size or not self._preallocator.free_bytes:
-            self._replacement_bytes = max(self._replacement_bytes, 2 * needed)
-            self._environment.run(partial(replacement.discard, disk), lambda *_: None, lane="bulk")
-            return "it needs a larger file" if needed > replacement.size else "the disk is full"
+        if needed > replacement.size:
+            self._replacement_bytes = 2 * needed
+            return self._discard(replacement, "it needs a larger file")
+        if not self._preallocator.free_bytes:
+            return self._discard(replacement, "the disk is full")
+        if replacement.restorations != self.folders.restorations:
+            return self._discard(replacement, "a folder was deleted again")
         # The replacement takes the spare file's number and name, even if that has been deleted.
         segment = self._preallocator.next(0)
         assert segment.file is not None
@@ -378,6 +382,12 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         contents.starts[number] = first
         self._replaced_before, self._replacement_bytes = number, 0
         return None
+
+    def _discard(self, replacement: Replacement, reason: str) -> str:
+        """Remove an unused replacement in the bulk lane, and return `reason`."""
+        discard = partial(replacement.discard, self._environment.disk)
+        self._environment.run(discard, lambda *_: None, lane="bulk")
+        return reason
 
     def _on_new_file_durable(self) -> None:
         """Remove the files that the new one replaces."""

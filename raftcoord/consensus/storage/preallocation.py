@@ -153,7 +153,7 @@ class Preallocator:
     def when_idle(self, callback: Callable[[], None]) -> None:
         """Call `callback` as soon as the spare file exists, or the disk has no space for it.
 
-        The call precedes `wake`, so no waiting record can take the file first.
+        The call is part of the allocation's own callback, so no entry can take the file first.
         """
         assert self._on_idle is None
         self._on_idle = callback

@@ -23,6 +23,8 @@ class Replacement(NamedTuple):
     path: str
     file: File
     size: int
+    restorations: int
+    """`DataFolders.restorations` at the allocation. A later one may mean that the file is gone."""
 
     def publish(
         self, disk: Disk, path: str, header: bytes, entries: Sequence[Entry], seed: int

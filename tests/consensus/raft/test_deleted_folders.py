@@ -80,27 +80,59 @@ def test_member_heals_while_writes_take_each_spare_file_at_once(name: str) -> No
     assert world.restart(name, power=True).journal.last_index >= acknowledged
 
 
-def test_disk_that_fills_while_a_repair_waits_for_the_spare_file_only_delays_it(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+def waiting_for_the_spare_file() -> World:
+    """Return a cluster in which B's repair has its snapshot, and B's bulk lane is held."""
     world = cluster()
-    environment, disk = world.members["B"].environment, world.disks["B"]
-    delete(disk, JOURNAL)
+    environment = world.members["B"].environment
+    write(world, LARGE[:2])
+    delete(world.disks["B"], JOURNAL)
     environment.hold("fork")
     look(world)
     environment.hold("bulk")
     environment.release(1)  # the snapshot is written, and its description waits
-    write(world, LARGE[:4])
+    write(world, LARGE[2:3])
     environment.release(1)
     assert world["B"].core.log.is_allocating
+    return world
+
+
+def test_disk_that_fills_while_a_repair_waits_only_delays_it(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    world = waiting_for_the_spare_file()
+    disk = world.disks["B"]
     disk.capacity = disk.used()
-    environment.release()
-    assert "cannot be replaced yet" in caplog.text
+    world.members["B"].environment.release()
+    assert "cannot be replaced yet: the disk is full" in caplog.text
     assert not [file for file in disk.list(JOURNAL) if file.endswith(".tmp")]
     disk.capacity = None
     retry(world)
     retry(world)
-    restarts_with(world, LARGE[:4])
+    restarts_with(world, LARGE[:3])
+
+
+@pytest.mark.parametrize("folder", ["data", JOURNAL])
+def test_second_deletion_while_a_repair_waits_only_delays_it(folder: str) -> None:
+    world = waiting_for_the_spare_file()
+    delete(world.disks["B"], folder)
+    world.members["B"].environment.release()
+    look(world)
+    retry(world)
+    retry(world)
+    restarts_with(world, LARGE[:3])
+
+
+def test_second_deletion_during_the_snapshot_of_a_repair_only_delays_it() -> None:
+    world = cluster()
+    environment = world.members["B"].environment
+    environment.hold("fork")
+    for _ in range(2):
+        delete(world.disks["B"], JOURNAL)
+        look(world)
+    environment.release()
+    retry(world)
+    retry(world)
+    restarts_with(world, [])
 
 
 def test_folder_that_is_deleted_just_before_a_file_is_created_in_it(
