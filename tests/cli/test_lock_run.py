@@ -278,12 +278,12 @@ SCRIPTS = {
 
 @contextmanager
 def running_step(
-    here: InspectedCluster, script: str, ttl: int = 6
+    here: InspectedCluster, script: str, ttl: int = 6, program: list[str] = MAIN
 ) -> Iterator[tuple[subprocess.Popen[bytes], Identity]]:
     """Provide `lock run` with a script, and the process whose id the script prints."""
     words = ["lock", "run", "a", f"--ttl={ttl}", "--nodes", here.address, "sh", "-c", script]
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([*MAIN, *words], **pipes) as process:
+    with subprocess.Popen([*program, *words], **pipes) as process:
         assert process.stdout is not None
         step = Identity.of(int(process.stdout.readline()))
         try:
@@ -483,28 +483,56 @@ def test_the_command_is_killed_while_lock_run_is_stopped(
         assert process.wait(WAIT_TIMEOUT) == 76
 
 
-def test_a_shell_does_not_outlive_its_step_if_its_group_is_unknown(
-    monkeypatch: pytest.MonkeyPatch,
+STOPS_AFTER_START = """
+import os, signal
+from raftcoord.cli import main
+from raftcoord.cli.lock_run import child_process
+
+def start(*arguments):
+    process = begin(*arguments)
+    os.kill(os.getpid(), signal.SIGSTOP)
+    return process
+
+begin, child_process._start = child_process._start, start
+raise SystemExit(main())
+"""
+
+
+def test_the_command_is_killed_if_lock_run_is_stopped_before_it_knows_the_group(
+    system: None, here: InspectedCluster
 ) -> None:
-    """The watchdog lacks the group if `lock run` is stopped just after it starts the command."""
-    require_linux("the state of a process")
-    descendants, send = Descendants("_MARK_OF_THIS_TEST", os.getsid(0)), Identity.send
-    environment = os.environ | {"_MARK_OF_THIS_TEST": "1"}
-    command = ["sh", "-c", f"{STEP}; :"]
-    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE) as shell:
-        step, parent = Identity.of(int(shell.stdout.readline())), Identity.of(shell.pid)
+    program = [sys.executable, "-c", STOPS_AFTER_START]
+    with running_step(here, SCRIPTS["child"], ttl=4, program=program) as (process, step):
+        wait_for(lambda: not step.is_alive(), "the watchdog", WAIT_TIMEOUT)
+        process.send_signal(signal.SIGCONT)
+        assert process.wait(WAIT_TIMEOUT) == 76
 
-        def send_slowly(process: Identity, number: signal.Signals) -> bool:
-            was_running = send(process, number)
-            if process == step and number == signal.SIGKILL:
-                wait_for(lambda: not parent.is_alive() or is_stopped(parent), "the shell")
-            return was_running
 
-        searches = iter([dict.fromkeys([step, parent], os.getpgid(0))])
-        monkeypatch.setattr(descendants, "search", lambda: next(searches, {}))
-        monkeypatch.setattr(Identity, "send", send_slowly)
-        descendants.kill()
-    assert shell.returncode == -signal.SIGKILL
+CONTINUES_TOO_LATE = """
+import os, signal
+from raftcoord.cli import main
+from raftcoord.cli.lock_run import child_process
+
+def watch(process, *_):
+    os.kill(process.pid, signal.SIGSTOP)
+    os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WNOWAIT)
+    child_process.Watchdog.has_expired = True
+    signal.raise_signal(signal.SIGCONT)
+    print(os.waitid(os.P_PID, process.pid, os.WCONTINUED | os.WNOHANG))
+
+child_process._watch = watch
+main()
+"""
+
+
+def test_lock_run_does_not_continue_a_command_that_the_watchdog_is_killing(
+    here: InspectedCluster,
+) -> None:
+    require_linux("os.waitid")
+    words = ["lock", "run", "a", "--nodes", here.address, "sleep", "60"]
+    command = [sys.executable, "-c", CONTINUES_TOO_LATE, *words]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=WAIT_TIMEOUT)
+    assert done.stdout == "None\n", done.stderr
 
 
 def suspend_for_a_lease(here: InspectedCluster, process: subprocess.Popen[Any], ttl: int) -> None:

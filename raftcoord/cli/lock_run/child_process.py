@@ -82,7 +82,8 @@ def run_with(
             descendants.search()  # while their parents live
         if job is not None:
             job.note_forwarded(number)
-        descendants.signal_group(number)
+        if number != signal.SIGCONT or may_resume():  # the watchdog stops before it kills
+            descendants.signal_group(number)
         if number in _ENDING and may_resume():
             descendants.signal_group(signal.SIGCONT)  # a stopped process would leave it pending
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 import os
 import signal
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -59,8 +59,15 @@ class Descendants:
             self.search()
             self._note_at = time.monotonic() + NOTE_INTERVAL
 
+    def note_command(self, parent: int) -> None:
+        """Note the command without its group or mark: it is a child that leads a group."""
+        with suppress(OSError):
+            children = [pid for pid, found in processes.parents().items() if found == parent]
+            groups = self._groups_in_session(children)
+            self.noted |= _identities([pid for pid, group in groups.items() if pid == group])
+
     def search(self) -> dict[Identity, int]:
-        """Return the running descendants with their groups, and remember them."""
+        """Return the running descendants with their groups, parents first, and remember them."""
         noted = self.noted
         try:
             parents = processes.parents()
@@ -76,7 +83,9 @@ class Descendants:
                 found |= more
         except OSError:  # the system has no /proc or no `ps`
             return {}
-        running = {one: groups[one.pid] for one in identities if one.pid in found}
+        descendants = [one for one in identities if one.pid in found]
+        descendants.sort(key=lambda one: _depth(one.pid, parents))
+        running = {one: groups[one.pid] for one in descendants}
         # A signal handler may have searched in the meantime, and found newer processes.
         self.noted = (self.noted - noted) | set(running)
         return running
@@ -110,22 +119,34 @@ class Descendants:
         # Until the search, parents must stay alive: they may be the only link to their children.
         self.signal_group(signal.SIGSTOP)
         try:
-            running = self.search()
+            was_running = _kill_together(self.search())
         finally:
             self.signal_group(signal.SIGKILL)
         self.group = None
         deadline = time.monotonic() + KILL_TIMEOUT
-        while _kill_together(running) and time.monotonic() < deadline:
+        while was_running and time.monotonic() < deadline:
             time.sleep(0.01)
-            running = self.search()
+            was_running = _kill_together(self.search())
 
 
-def _kill_together(running: Collection[Identity]) -> bool:
-    """Kill the processes, and return whether any was still running."""
-    # A shell that sees its step die would start the next one, or exit with status 0.
-    for one in running:
+def _depth(pid: int, parents: Mapping[int, int]) -> int:
+    """Return the number of a process's ancestors."""
+    ancestors = set()
+    # An id that was reused while the table was read can form a cycle.
+    while (pid := parents.get(pid, 0)) and pid not in ancestors:
+        ancestors.add(pid)
+    return len(ancestors)
+
+
+def _kill_together(parents_first: Collection[Identity]) -> bool:
+    """Kill the processes so that none sees another end. Return whether any was still running."""
+    # A shell whose step dies starts the next one, and with job control also if the step stops.
+    # The reader of a pipe takes its writer's death for the end of the input.
+    for one in parents_first:
         _send(one, signal.SIGSTOP)
-    return sum(_send(one, signal.SIGKILL) for one in running) > 0
+    # A parent's death can orphan a stopped group, which the kernel then continues (POSIX, _exit).
+    children_first = reversed(list(parents_first))
+    return sum(_send(one, signal.SIGKILL) for one in children_first) > 0
 
 
 def _send(process: Identity, number: signal.Signals) -> bool:

@@ -111,7 +111,7 @@ class JobControl:
         for number in BACKGROUND_IO:  # not earlier, or the command would ignore them too
             self._cleanup.enter_context(_handling(number, signal.SIG_IGN))
         self._poll_command()
-        if self._command_stop in (None, *BACKGROUND_IO):
+        if self._command_stop in (None, *BACKGROUND_IO) and self._may_resume():
             # A process that used the terminal before the witness was there has to try again.
             self._descendants.signal_group(signal.SIGCONT)
         if self._wants_foreground:  # only now, or that SIGCONT could undo a Ctrl-Z

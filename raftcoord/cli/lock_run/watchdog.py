@@ -155,6 +155,10 @@ def guard(mark: str, session: int) -> None:
     while True:
         if not select.select([0], [], [], max(min(deadline - _now(), CLOCK_INTERVAL), 0))[0]:
             if _now() >= deadline:
+                if descendants.group is None:
+                    # `lock run` was stopped before it could name the group, and macOS may hide the
+                    # mark. The input is still open, so the parent is `lock run`.
+                    descendants.note_command(os.getppid())
                 descendants.kill()
                 # Keep guarding: `lock run` may have been stopped before it started the command.
                 deadline = math.inf
