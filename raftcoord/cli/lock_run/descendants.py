@@ -139,9 +139,9 @@ def _depth(pid: int, parents: Mapping[int, int]) -> int:
 
 
 def _kill_together(parents_first: Collection[Identity]) -> bool:
-    """Kill the processes so that none sees another end. Return whether any was still running."""
-    # A shell whose step dies starts the next one, and with job control also if the step stops.
-    # The reader of a pipe takes its writer's death for the end of the input.
+    """Kill the processes before any can react. Return whether any was still running."""
+    # A shell starts its next step when the current one dies, and a pipe's reader sees the end of
+    # its input. Parents stop first, because a shell with job control also reacts to a stopped step.
     for one in parents_first:
         _send(one, signal.SIGSTOP)
     # A parent's death can orphan a stopped group, which the kernel then continues (POSIX, _exit).

@@ -3,7 +3,7 @@
 1. Create the deleted folders again. A moved or unmounted one stays damage.
 2. If a journal file is damaged, allocate its replacement. A full disk fails here, and does no harm.
 3. Write a snapshot, unless an intact one has all applied entries.
-4. Wait for the journal's spare file, whose number the replacement takes.
+4. Wait for the journal's spare file. The replacement takes its number.
 5. Write the term, the vote, that snapshot's marker and all later entries to the replacement.
 
 The journal and the snapshotter delete the old files once the new ones are durable. A failed attempt

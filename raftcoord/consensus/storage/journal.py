@@ -347,8 +347,8 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
     def replace_files(self, replacement: Replacement) -> str | None:
         """Continue in `replacement`, which gets all state from the marked snapshot on.
 
-        The next job writes it. The other files are removed after that job. It needs the spare
-        file: see `after_allocation`.
+        The next job writes it. The other files are removed after that job. Call this from
+        `after_allocation`, because the replacement takes the spare file's place.
 
         Returns:
             None, or why this is impossible now. The replacement is then discarded.

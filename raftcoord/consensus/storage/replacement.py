@@ -24,7 +24,7 @@ class Replacement(NamedTuple):
     file: File
     size: int
     restorations: int
-    """`DataFolders.restorations` at the allocation. A later one may mean that the file is gone."""
+    """`DataFolders.restorations` at the allocation. If that grows, the file may be gone."""
 
     def publish(
         self, disk: Disk, path: str, header: bytes, entries: Sequence[Entry], seed: int
