@@ -23,7 +23,7 @@ from raftcoord.errors import (
     TransactionDecided,
 )
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 # Without the names from the client, so that `import *` needs only the standard library.
 __all__ = [

@@ -30,10 +30,10 @@ RELEASES = (
     Release("70c1061", 5),
     Release("ed51046b", 5),
     Release("b7cc966e", 6),
+    Release("343a2add", 7),
 )
-FIRST, V0_1_0B, V0_2_0, V0_3_0, V0_4_0, V0_5_0 = RELEASES
+FIRST, V0_1_0B, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0 = RELEASES
 LATEST = RELEASES[-1]
-each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
 
 RENAMED_BOUNDS = {
     "KEYS": "IDEMPOTENCY_KEYS",
@@ -42,6 +42,27 @@ RENAMED_BOUNDS = {
     "KEY_MEMORY": "IDEMPOTENCY_RETENTION",
 }
 """Name of a bound before 0.3.0 → its name since then."""
+
+
+def each_release_since(oldest: Release, *, defer_middle: bool = False) -> pytest.MarkDecorator:
+    """Run a test with each release from `oldest` on.
+
+    Args:
+        defer_middle: leave all but the oldest and the latest to `.ci/long`. Never use it in a test
+            that opens a release's data.
+    """
+    releases = RELEASES[RELEASES.index(oldest) :]
+    deferred = releases[1:-1] if defer_middle else ()
+    cases = [
+        pytest.param(
+            one, id=one.commit, marks=pytest.mark.before_release if one in deferred else ()
+        )
+        for one in releases
+    ]
+    return pytest.mark.parametrize("release", cases)
+
+
+each_release = each_release_since(FIRST)
 
 
 @cache

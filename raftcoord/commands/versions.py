@@ -176,6 +176,6 @@ LEVELS: Final = Levels(
         "budget.set": Change(2, (), lambda command: "history" in command.limits),
     },
     {},  # level 6: version 0.5.0; every cluster has an origin, see `consensus.rules.identity`
-    {},  # level 7: see `COUNTED_FAILURES`
+    {},  # level 7: version 0.6.0; see `COUNTED_FAILURES`
 )
 """The feature levels that this build knows. One with a version is released, and never changes."""

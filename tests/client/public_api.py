@@ -8,6 +8,7 @@ import re
 import sys
 from collections.abc import Iterator
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 from unittest.mock import MagicMock
 
@@ -21,6 +22,8 @@ PUBLIC_MODULES = (
     "raftcoord.testing.plugin",
     "raftcoord.contrib.postgres",
 )
+LATER_MODULES = ("raftcoord.contrib.sql",)
+"""Public modules that the first releases lack."""
 HANDLE_MODULES = tuple(
     f"raftcoord.client.{kind}.{module}"
     for kind in ("sync", "aio")
@@ -96,7 +99,8 @@ def main() -> None:
     tooz = sys.modules["tooz"] = MagicMock()
     tooz.coordination.CoordinationDriverCachedRunWatchers = tooz.locking.Lock = object
     print(import_module("raftcoord").__file__)
-    for name in (*PUBLIC_MODULES, *HANDLE_MODULES, "raftcoord.contrib.tooz"):
+    later = filter(find_spec, LATER_MODULES)
+    for name in (*PUBLIC_MODULES, *later, *HANDLE_MODULES, "raftcoord.contrib.tooz"):
         print(*describe(import_module(name)), sep="\n")
 
 

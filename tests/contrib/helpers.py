@@ -9,16 +9,12 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import pytest
-
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.servers import Server
-from tests.released import RELEASES, Release, released_build
+from tests.released import V0_1_0B, Release, each_release_since, released_build
 
-each_release_with_tables = pytest.mark.parametrize(
-    "release", RELEASES[1:], ids=lambda release: release.commit
-)
+each_release_with_tables = each_release_since(V0_1_0B)
 
 
 @contextmanager

@@ -1,0 +1,112 @@
+"""A release and this build share their tables and prepared parts in MySQL, MariaDB and SQLite."""
+
+import pytest
+
+from raftcoord.client import GuardFailed
+from raftcoord.contrib import sql
+from tests.cluster.harness import wait_for
+from tests.contrib.sql.banks import WITHDRAWAL, each_xa
+from tests.contrib.sql.databases import on
+from tests.contrib.sql.programs import DO, UNDO, apply, effects
+from tests.released import V0_6_0, each_release_since, output_of, released_build
+
+pytestmark = each_release_since(V0_6_0)
+each_database = on("mysql", "mariadb", "sqlite")
+
+PROGRAM = """
+import json, pymysql, sqlite3
+from raftcoord.client import Client, GuardFailed, Message, OutcomeUnknown
+from raftcoord.contrib import sql
+client = Client({address!r})
+db = {connect}
+result = None
+{code}
+print(json.dumps(result))
+"""
+WRITE = f"""
+sql.setup(db)
+with sql.step(db, Message("test", 1, "stock", ask="at_once", uid={DO.uid!r})):
+    sql.fence(db, name="ä", token=2)
+    result = sql.saga(db, dict(approval=None), meta=dict(n=7), order="a")
+"""
+READ = f"""
+result = dict(sent=sql.recover(client, db, wait=0))
+with sql.step(db, Message("test", 1, "stock", ask="at_once", uid={DO.uid!r})) as step:
+    result["repeated"] = step.do
+try:
+    sql.fence(db, name="ä", token=1)
+except GuardFailed:
+    result["fenced"] = True
+"""
+PREPARE = f"""
+begun = client.tcc(dict(east=None, other=None))
+try:
+    with sql.branch(client, begun.id, "east", db, wait=0):
+        db.cursor().execute({WITHDRAWAL!r})
+except OutcomeUnknown:
+    begun.vote("other")
+    result = begun.id
+"""
+
+
+@pytest.fixture
+def run_released(release, database, raftcoord_cluster):
+    """Provide a function that runs code with `db` and `client`, and returns its `result`."""
+    if database.kind == "sqlite":
+        connect = f"sqlite3.connect({database.name!r})"
+    else:
+        connect = f"pymysql.connect(**{database.server.arguments(database.name)})"
+
+    def run(code):
+        program = PROGRAM.format(address=raftcoord_cluster.address, connect=connect, code=code)
+        return output_of(released_build(release), "-c", program)
+
+    return run
+
+
+@each_database
+def test_this_build_continues_from_the_released_rows(database, run_released, raftcoord_client):
+    database.do("create table effects (action varchar(100))")
+    key = run_released(WRITE)
+    db = database.connect()
+    sql.setup(db)
+
+    (sent,) = sql.recover(raftcoord_client, db, wait=0)
+    assert (sent.gid, sent.outcome) == (key, "sent")
+    assert raftcoord_client.transaction_state(sent.transaction)["meta"] == {"n": 7}
+    apply(db, DO)
+    apply(db, UNDO)
+    assert effects(database) == ["undo"]
+    with pytest.raises(GuardFailed):
+        sql.fence(db, name="ä", token=1)
+
+
+@each_database
+def test_the_release_continues_from_the_new_rows(database, run_released, raftcoord_client):
+    db = database.connect()
+    sql.setup(db)
+    with sql.step(db, DO):
+        sql.fence(db, name="ä", token=2)
+        key = sql.saga(db, {"approval": None}, meta={"n": 7}, order="a")
+
+    result = run_released(READ)
+    (sent,) = map(sql.Part._make, result.pop("sent"))
+    assert (sent.gid, sent.outcome) == (key, "sent")
+    assert raftcoord_client.transaction_state(sent.transaction)["meta"] == {"n": 7}
+    assert result == {"repeated": False, "fenced": True}
+
+
+@each_xa
+def test_this_build_commits_a_part_that_the_release_prepared(bank, run_released):
+    assert bank.state(run_released(PREPARE)) == "committed"
+    assert bank.recover_released() == ["committed"]
+    assert bank.amount() == 70
+
+
+@each_xa
+def test_the_release_commits_a_part_that_this_build_prepared(bank, run_released):
+    number, part = bank.decided()
+    part.abandon()
+    recover = "result = [part.outcome for part in sql.recover(client, db)]"
+    wait_for(lambda: run_released(recover) == ["committed"], "the part's commit")
+    assert (bank.amount(), bank.state(number)) == (70, "finished")
