@@ -21,6 +21,7 @@ from cluster.main import main
 from raftcoord.local.commands.up import PROGRAM
 from raftcoord.local.data.layout import free_port
 from raftcoord.local.interface import NODE_COMMANDS
+from tests.cluster.forking.supervisor import forking_prefix
 
 CALM = "[raft]\nelection_timeout = 2\n"
 """Prevents elections caused by other load on the machine."""
@@ -82,13 +83,20 @@ class Screen:
 
 
 class LocalCluster:
-    """A data folder and the commands on it. With `fake`, the nodes are `fake_node`."""
+    """A data folder and the commands on it.
 
-    def __init__(self, folder: Path, *, fake: bool = True) -> None:
+    Args:
+        fake: the nodes are `fake_node`.
+        forks: `up` and `start` fork real nodes (see `forking`), unless `environment` names a
+            program for them.
+    """
+
+    def __init__(self, folder: Path, *, fake: bool = True, forks: bool = True) -> None:
         self.folder = folder / "cluster"
         self.port = free_port(3)
         self.screens: list[Screen] = []
         self._fake = fake
+        self._forks = forks
         self.environment = dict(os.environ)
         # Buffer output as in a user's shell, so that a missing flush shows.
         self.environment.pop("PYTHONUNBUFFERED", None)
@@ -133,6 +141,8 @@ class LocalCluster:
         # `cluster` would replace the packages that `uv sync` has installed by the pinned ones.
         is_pinned = has_pins(sys.path, "runtime") or has_pins(sites(), "runtime")
         module = ("cluster",) if is_pinned else ("raftcoord", "local")
+        if self._forks and PROGRAM not in self.environment:
+            module = (*forking_prefix(), *module)
         words = (*module, *arguments, "--data", str(self.folder))
         self.screens.append(Screen(*words, environment=self.environment))
         return self.screens[-1]
@@ -165,7 +175,7 @@ class LocalCluster:
         return [line.partition(" ")[2] for line in lines if line.startswith(f"{name} ")]
 
     def processes(self) -> list[int]:
-        """Return the process ids of the supervisor and the nodes."""
+        """Return the process ids of the supervisor, and of the nodes that are not forked."""
         return processes_of(self.folder)
 
     def close(self) -> None:

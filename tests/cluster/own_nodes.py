@@ -13,12 +13,12 @@ from typing import Any
 from click.testing import CliRunner, Result
 
 from cluster.environment import ROOT
-from cluster.harness.child import Child
 from cluster.harness.connect import PLAINTEXT
 from cluster.harness.nodes import RAFTCOORD
 from cluster.harness.waiting import PATIENCE, wait_for
 from raftcoord.cli import main
 from raftcoord.local.data.layout import free_port
+from tests.cluster.forking.client import ForkedChild, fork_server
 
 NAMES = ("n1", "n2", "n3")
 CONFIG = """\
@@ -38,17 +38,22 @@ name = "t"
 MEMBER = '[cluster.members.{}]\npeer = "{}:{}"\nhttp = "{}:{}"\n'
 
 
-class NodeProcess(Child):
+class NodeProcess(ForkedChild):
     """A started `raftcoord serve` in its own working directory.
 
     Args:
         build: folder with the `raftcoord` package to run.
+        fork_as: fork it (see `forking`) under this name, which is unique in its cluster.
     """
 
-    def __init__(self, folder: Path, *arguments: str, build: Path = ROOT) -> None:
+    def __init__(
+        self, folder: Path, *arguments: str, build: Path = ROOT, fork_as: str | None = None
+    ) -> None:
         log = folder / f"log-{time.monotonic_ns()}"
         environment = {**os.environ, "PYTHONPATH": str(build)}
-        super().__init__("the node", [*RAFTCOORD, "serve", *arguments], log, folder, environment)
+        command = [*RAFTCOORD, "serve", *arguments]
+        server = fork_server(fork_as, build) if fork_as else None
+        super().__init__("the node", command, log, folder, environment, server=server)
         self.start()
 
     def ended(self) -> tuple[int, str]:
@@ -87,11 +92,17 @@ def download(port: int, path: str) -> bytes:
 class OwnNodes:
     """Three nodes in a folder.
 
-    ports: peer port and HTTP port of each. hosts: the host names in `cluster.members`.
+    Args:
+        forks: fork the nodes; see `forking`.
+
+    Attributes:
+        ports: peer port and HTTP port of each.
+        hosts: the host names in `cluster.members`.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, forks: bool = True) -> None:
         self.folder = folder
+        self._forks = forks
         self.running: dict[str, NodeProcess] = {}
         self.ports: dict[str, tuple[int, int]] = {}
         self.hosts = dict.fromkeys(NAMES, "127.0.0.1")
@@ -118,7 +129,8 @@ class OwnNodes:
     def start(self, *names: str, flags: tuple[str, ...] = (), build: Path = ROOT) -> None:
         for name in names:
             arguments = ("--config", f"{name}.toml", *flags)
-            self.running[name] = NodeProcess(self.folder, *arguments, build=build)
+            fork_as = name if self._forks else None
+            self.running[name] = NodeProcess(self.folder, *arguments, build=build, fork_as=fork_as)
 
     def stop(self, *names: str, how: signal.Signals = signal.SIGKILL) -> None:
         for name in names:

@@ -28,6 +28,7 @@ from raftcoord.local.data.layout import free_port
 from raftcoord.local.processes import descendants
 from raftcoord.server.config.sections import KEYS
 from raftcoord.testing import MemoryCluster
+from tests.cluster.forking.supervisor import forking_prefix
 from tests.cluster.harness import Screen
 from tests.cluster.helpers import is_frozen
 
@@ -82,9 +83,12 @@ with Client() as client:
 def start(tmp_path: Path) -> Iterator[Start]:
     screens: list[Screen] = []
 
-    def start(*words: str) -> Screen:
+    def start(*words: str, forks: bool = True) -> Screen:
         environment = {**os.environ, "TMPDIR": str(tmp_path), "RAFTCOORD_CA": "/missing"}
-        screens.append(Screen("raftcoord", "local", "chaos", *words, environment=environment))
+        prefix = forking_prefix() if forks else []
+        screens.append(
+            Screen(*prefix, "raftcoord", "local", "chaos", *words, environment=environment)
+        )
         return screens[-1]
 
     yield start
@@ -284,7 +288,7 @@ def test_session_that_names_no_descendant_gets_a_random_copy(start: Start) -> No
 @pytest.mark.parametrize("names", ["SIGINT SIGINT SIGTERM SIGHUP", "SIGKILL"])
 def test_signals_leave_no_frozen_child_behind(start: Start, tmp_path: Path, names: str) -> None:
     program = ["sh", "-c", 'setsid "$@"; :', "sh", sys.executable, "-c", HTTP_WORKER, "0"]
-    screen = start("--faults=freeze-holder", "--copies=1", "--", *program)
+    screen = start("--faults=freeze-holder", "--copies=1", "--", *program, forks=False)
     screen.shows("froze copy 1, which holds job with token")
     processes = descendants(screen.process.pid)
     assert sum(is_frozen(process.pid) for process in processes) == 1

@@ -24,7 +24,7 @@ LOCK = "/v1/locks/orders"
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    made = LocalCluster(tmp_path, fake=False)
+    made = LocalCluster(tmp_path, fake=False, forks=False)
     yield made
     made.close()
 

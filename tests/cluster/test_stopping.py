@@ -15,7 +15,7 @@ WAITING = ("--init", "--node-stop-wait", "1h")
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[OwnNodes]:
-    made = OwnNodes(tmp_path)
+    made = OwnNodes(tmp_path, forks=False)
     made.configure()
     yield made
     made.close()

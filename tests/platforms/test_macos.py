@@ -57,7 +57,7 @@ def deep_folder() -> Iterator[Path]:
 
 
 def test_cluster_up_serves_locks_across_a_failover(deep_folder: Path) -> None:
-    with closing(LocalCluster(deep_folder, fake=False)) as cluster:
+    with closing(LocalCluster(deep_folder, fake=False, forks=False)) as cluster:
         screen = cluster.up()
         assert not (cluster.folder / "control.sock").exists()
         example = examples("README.md")[0]

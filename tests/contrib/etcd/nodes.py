@@ -8,11 +8,14 @@ from pathlib import Path
 
 from chaos.nemesis.links import Rule
 from chaos.nemesis.network.proxy import ProxiedLinks, ProxyConfig
+from cluster.environment import ROOT
 from cluster.harness.nodes import Nodes
 from cluster.harness.waiting import wait_for
 from raftcoord.local.commands.up import certify
 from raftcoord.local.data.folder import held
 from raftcoord.local.data.layout import ClusterLayout, free_port
+from raftcoord.local.processes import node_environment
+from tests.cluster.forking.client import ForkedChild, fork_server
 
 SIZE = 3
 SETTINGS = "[http]\netcd_protocol = true\n[raft]\nelection_timeout = 1\n"
@@ -23,6 +26,14 @@ class EtcdNodes(Nodes):
     """Nodes that clients reach directly."""
 
     links: ProxiedLinks | None = None
+
+    def use_forks(self) -> None:
+        """Fork the nodes. The link proxy could not tell them apart by their command lines."""
+        for node, child in self.children.items():
+            server = fork_server(node, ROOT)
+            self.children[node] = ForkedChild(
+                node, (), child.log, environment=node_environment(), server=server
+            )
 
     def start_link_proxy(self, log: Path) -> None:
         """Pass all peer traffic through the link proxy. Call it before the nodes start."""
@@ -74,6 +85,8 @@ def etcd_nodes(folder: Path, *, secure: bool = False, proxied: bool = False) -> 
         try:
             if proxied:
                 nodes.start_link_proxy(folder / "links.log")
+            else:
+                nodes.use_forks()
             nodes.start(*nodes.ids)
             nodes.wait_until_ready()
             wait_for(

@@ -47,7 +47,7 @@ async def test_a_backlog_is_small_and_ends_soon_after_the_receiver_returns(tmp_p
             return str((await response.json())["decision"])
 
     async with RawTestServer(participant) as receiver, ClientSession() as http:
-        with closing(OwnNodes(tmp_path)) as nodes:
+        with closing(OwnNodes(tmp_path, forks=False)) as nodes:
             (tmp_path / "callbacks").write_text("known to the receivers")
             nodes.more = CONFIG.format(receiver.make_url("/"))
             nodes.configure()
