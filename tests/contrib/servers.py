@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import os
 import shutil
 import signal
@@ -9,6 +10,7 @@ import subprocess
 import tempfile
 import time
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -41,36 +43,63 @@ def as_server_user() -> dict[str, Any]:
     return {} if os.geteuid() else {"user": USER, "group": USER, "extra_groups": []}
 
 
+def _new_folder() -> Path:
+    # Keep it short: a Unix socket path is limited to 107 bytes.
+    folder = Path(tempfile.mkdtemp(prefix="pg-"))
+    if as_server_user():
+        shutil.chown(folder, USER, USER)
+    return folder
+
+
+def _run(folder: Path, *command: str | Path) -> None:
+    options: dict[str, Any] = {**as_server_user(), "cwd": folder}
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, **options)
+    assert done.returncode == 0, done.stderr
+
+
+def _initialize(folder: Path) -> None:
+    _run(folder, programs() / "initdb", "-D", "data", "-A", "trust", "-U", USER, "-N")
+
+
+@cache
+def _initial_data() -> Path:
+    """Return a new server's data folder. Copying it takes a tenth of the time of `initdb`."""
+    folder = _new_folder()
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    _initialize(folder)
+    return folder / "data"
+
+
 class Server:
     """A PostgreSQL server with the database `postgres`.
 
     Args:
         copy_of: start from a base backup of this server.
         standby: keep following that server until `promote`.
+        own_identifier: give it a system identifier that no other server has.
     """
 
     def __init__(
-        self, *, max_prepared: int = 50, copy_of: Server | None = None, standby: bool = False
+        self,
+        *,
+        max_prepared: int = 50,
+        copy_of: Server | None = None,
+        standby: bool = False,
+        own_identifier: bool = False,
     ) -> None:
         self._programs = programs()
         self._as = as_server_user()
-        # Keep it short: a Unix socket path is limited to 107 bytes.
-        self.folder = Path(tempfile.mkdtemp(prefix="pg-"))
-        if self._as:
-            shutil.chown(self.folder, USER, USER)
+        self.folder = _new_folder()
         self._max_prepared = max_prepared
-        if copy_of is None:
-            self._run("initdb", "-D", "data", "-A", "trust", "-U", USER, "-N")
+        if copy_of is not None:
+            options = ["-N", "--checkpoint=fast", "--no-manifest", *(["-R"] if standby else [])]
+            program = self._programs / "pg_basebackup"
+            _run(self.folder, program, "-D", "data", "-d", copy_of.dsn, *options)
+        elif own_identifier:
+            _initialize(self.folder)
         else:
-            options = ["--checkpoint=fast", "--no-manifest", *(["-R"] if standby else [])]
-            self._run("pg_basebackup", "-D", "data", "-d", copy_of.dsn, "-N", *options)
+            _run(self.folder, "cp", "-Rp", _initial_data(), "data")
         self.start()
-
-    def _run(self, program: str, *arguments: str) -> None:
-        command = [str(self._programs / program), *arguments]
-        options: dict[str, Any] = {**self._as, "cwd": self.folder}
-        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, **options)
-        assert done.returncode == 0, done.stderr
 
     def start(self) -> None:
         """Start the server, also after `kill`, and wait until it accepts connections."""

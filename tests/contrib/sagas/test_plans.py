@@ -16,7 +16,7 @@ from raftcoord.contrib.sql import recovery
 from raftcoord.contrib.sql.identity import prefix_of
 from raftcoord.testing import MemoryCluster
 from tests.contrib.servers import Server
-from tests.released import RELEASES, released_build
+from tests.released import RELEASES, V0_3_0, V0_4_0, released_build
 
 ROWS, BATCH = 4_000, 10
 TABLES = "raftcoord.branches", "raftcoord.steps", "raftcoord.outbox"
@@ -31,7 +31,11 @@ def dsn(preparing: Server) -> str:
     return f"{preparing.dsn} dbname=plans"
 
 
-@pytest.fixture(params=[*RELEASES[1:], None], ids=lambda one: one.commit if one else "current")
+SCHEMAS = [release for release in RELEASES[1:] if release not in (V0_3_0, V0_4_0)]
+"""The releases with their own `SETUP`. The omitted ones have that of 0.2.0."""
+
+
+@pytest.fixture(params=[*SCHEMAS, None], ids=lambda one: one.commit if one else "current")
 def db(dsn: str, request: pytest.FixtureRequest) -> Iterator[Connection]:
     """Provide a connection to empty tables, which one of the builds has created."""
     setup = postgres.SETUP

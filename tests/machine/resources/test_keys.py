@@ -234,7 +234,7 @@ def test_a_read_in_steps_ignores_writes_and_snapshots_in_between(keys, monkeypat
     assert decoded(finish(steps)) == before
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(25))
 def test_counts_and_partial_reads_show_their_version_despite_writes(keys, monkeypatch, seed):
     monkeypatch.setattr(reads, "ROWS_PER_YIELD", 7)
     random, machine = Random(seed), keys.machine
@@ -258,7 +258,8 @@ def test_counts_and_partial_reads_show_their_version_despite_writes(keys, monkey
     for _ in range(40):
         write()
         states[machine.key_store.version] = keys.values()
-    for version, state in states.items():
+    # Each read adds writes that all later ones must undo, so the cost grows exponentially.
+    for version, state in random.sample(list(states.items()), 12):
         position = machine.key_store.history.position_after(version)
         span, count, from_end = Span(any_key(), any_key()), random.randint(1, 4), version % 2 == 0
         wanted = sorted(((key, state[key]) for key in state if key in span), reverse=from_end)
