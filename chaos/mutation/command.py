@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,7 +14,7 @@ from chaos.mutation import record
 from chaos.simulation.runner.pool import cores
 
 if TYPE_CHECKING:
-    from chaos.mutation.search import Finding
+    from chaos.mutation.search import Attempt, Finding
 
 SEEDS = 300
 """Default seeds per mutation. Any product change alters the run of every seed, and the hardest
@@ -37,6 +37,11 @@ def register(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
     )
     parser.add_argument("--only", nargs="+", metavar="NAME", help="run only these mutations")
     parser.add_argument("--list", action="store_true", help="list the mutations and exit")
+    parser.add_argument(
+        "--controls",
+        action="store_true",
+        help="inject no bug; only check that the unmodified code passes each recorded seed",
+    )
     parser.add_argument(
         "--seeds",
         type=int,
@@ -68,13 +73,15 @@ def _main(options: argparse.Namespace) -> int:
             return _usage_error(f"{flag} {number} is below 1")
     if options.write is not None and options.only:
         return _usage_error("--write needs all mutations; omit --only")
+    if options.controls and (options.record or options.write is not None):
+        return _usage_error("--controls catches no mutation; omit --record and --write")
     if options.list:
         for name in names:
             _echo(f"{name:42} {MUTATIONS[name].package:20} {MUTATIONS[name].bug}")
         return 0
     recorded = record.load()
     findings = [Finding(MUTATIONS[name], recorded.get(name), options.seeds) for name in names]
-    return _run(findings, options)
+    return _run_controls(findings, options.jobs) if options.controls else _run(findings, options)
 
 
 def _usage_error(sentence: str) -> int:
@@ -83,19 +90,16 @@ def _usage_error(sentence: str) -> int:
 
 
 def _run(findings: Sequence[Finding], options: argparse.Namespace) -> int:
-    from chaos.mutation.search import control, search
+    from chaos.mutation.search import control_attempts, search
 
     try:
         search(findings, options.jobs, _print_finding)
-        false_alarms = control(findings, options.jobs)
+        false_alarms = _count_false_alarms(control_attempts(findings), options.jobs)
     except KeyboardInterrupt:
         return _report_interrupt(findings)
     table = _table(findings)
     _echo(f"\n{table}")
     _print_differences(findings)
-    for attempt, broken in false_alarms:
-        name, seed = attempt.name, attempt.seed
-        _echo(f"UNMODIFIED CODE FAILS: {broken.judge}: {broken.text} (seed {seed}, as in {name})")
     caught = sum(finding.catch is not None for finding in findings)
     unmodified = "fails too" if false_alarms else "passes the same seeds"
     _echo(f"{caught} of {len(findings)} mutations were caught; the unmodified code {unmodified}")
@@ -105,6 +109,30 @@ def _run(findings: Sequence[Finding], options: argparse.Namespace) -> int:
         options.write.write_text(f"# Mutations\n\n{table}", encoding="utf-8")
         _echo(f"wrote the table to {options.write}")
     return int(caught < len(findings) or bool(false_alarms))
+
+
+def _run_controls(findings: Sequence[Finding], jobs: int) -> int:
+    from chaos.mutation.search import recorded_attempts
+
+    attempts = recorded_attempts(findings)
+    try:
+        failed = _count_false_alarms(attempts, jobs)
+    except KeyboardInterrupt:
+        return INTERRUPTED
+    _echo(f"the unmodified code passes {len(attempts) - failed} of {len(attempts)} runs")
+    return int(failed > 0)
+
+
+def _count_false_alarms(attempts: Iterable[Attempt], jobs: int) -> int:
+    """Run the unmodified code, print each violation, and return their number."""
+    from chaos.mutation.search import control
+
+    count = 0
+    for attempt, broken in control(attempts, jobs):
+        origin = f"seed {attempt.seed}, as in {attempt.name}"
+        _echo(f"UNMODIFIED CODE FAILS: {broken.judge}: {broken.text} ({origin})")
+        count += 1
+    return count
 
 
 def _print_finding(finding: Finding) -> None:

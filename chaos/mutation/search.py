@@ -129,13 +129,22 @@ def search(findings: Sequence[Finding], jobs: int, on_final: Callable[[Finding],
             on_final(finding)
 
 
-def control(findings: Iterable[Finding], jobs: int) -> list[tuple[Attempt, Failure]]:
-    """Run the catching seeds on unmodified code and return the violations; none is expected."""
-    return [
-        (attempt, broken)
-        for attempt, ended in _ended(control_attempts(findings), jobs)
-        if (broken := verdict(ended))
-    ]
+def control(attempts: Iterable[Attempt], jobs: int) -> Iterator[tuple[Attempt, Failure]]:
+    """Yield the violations of control runs; none is expected. A timeout counts as one."""
+    for attempt, ended in _ended(attempts, jobs):
+        if isinstance(ended, Lost) and ended.late:
+            yield attempt, Failure("timeout", ended.why, 0.0)
+        elif broken := verdict(ended):
+            yield attempt, broken
+
+
+def recorded_attempts(findings: Iterable[Finding]) -> list[Attempt]:
+    """Return one whole control run for each profile and recorded seed.
+
+    If a mutation's bug enters the product, this run is the most likely to show it.
+    """
+    names = {(repr(one.mutation.profile), one.seeds[0]): one.mutation.name for one in findings}
+    return [Attempt(name, seed, control=True) for (_, seed), name in names.items()]
 
 
 def control_attempts(findings: Iterable[Finding]) -> Iterator[Attempt]:

@@ -59,6 +59,13 @@ def play_on_faulty_code(attempt: Attempt) -> Failure | None:
         return play(attempt)
 
 
+def test_controls_fail_only_if_the_product_has_the_bug(monkeypatch: pytest.MonkeyPatch) -> None:
+    arguments = "--controls", "--only", "batch-replies-swapped", "--jobs", "1"
+    assert mutate(*arguments) == 0
+    monkeypatch.setattr("chaos.mutation.search.play", play_on_faulty_code)
+    assert mutate(*arguments) == 1
+
+
 def test_control_run_finds_violations_up_to_its_deadline() -> None:
     def control(until: float) -> Failure | None:
         attempt = Attempt("session-lives-too-long", 1, control=True, until=until)
@@ -71,7 +78,14 @@ def test_control_run_finds_violations_up_to_its_deadline() -> None:
 
 
 @pytest.mark.parametrize(
-    "arguments", ["--only missing", "--seeds 0", "--jobs 0", "--only two-holders --write page.md"]
+    "arguments",
+    [
+        "--only missing",
+        "--seeds 0",
+        "--jobs 0",
+        "--only two-holders --write page.md",
+        "--controls --record",
+    ],
 )
 def test_usage_error_exits_with_64(arguments: str) -> None:
     assert mutate(*arguments.split()) == 64
