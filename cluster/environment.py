@@ -32,6 +32,8 @@ GROUPS = {
 """Requirement files that each group needs."""
 OPTIONAL = dict.fromkeys(GROUPS, ("optional",)) | {"tests": ("optional", "certs")}
 """Requirement files that each group also installs if the platform has wheels for them."""
+INSTALL = "RAFTCOORD_INSTALL_PROGRAMS"
+"""Variable that lets the tests install Debian's packages, if it is 1."""
 LOCK = "raftcoord-lock"
 PARTIAL = "raftcoord-partial"
 """File that contains "new" until the environment has its interpreter and pip."""
@@ -121,6 +123,7 @@ def install(group: str, venv: Path = VENV) -> None:
             return
         with _locked(venv):
             if not _is_created(venv):
+                _require_ensurepip(may_install=group != "tests" or os.environ.get(INSTALL) == "1")
                 _create(venv)
             if files := _missing(group, venv):
                 _add_packages(group, venv, files)
@@ -183,7 +186,6 @@ def _add_packages(group: str, venv: Path, files: list[str]) -> None:
 
 
 def _create(venv: Path) -> None:
-    _require_ensurepip()
     _say(f"making {venv} with Python {sys.version.split()[0]}")
     _write(venv / PARTIAL, "new")
     _move_aside(venv)
@@ -224,15 +226,19 @@ def _unpack_pip(venv: Path) -> None:
         (venv / "bin" / name).chmod(0o755)
 
 
-def _require_ensurepip() -> None:
-    """Raise SetupError if this Python lacks ensurepip. As root, try Debian's package first."""
+def _require_ensurepip(*, may_install: bool) -> None:
+    """Raise SetupError if this Python lacks ensurepip.
+
+    Args:
+        may_install: as root, try Debian's package first.
+    """
     import subprocess
 
     if importlib.util.find_spec("ensurepip"):
         return
     package = f"python3.{sys.version_info.minor}-venv"
     is_system_python = os.path.realpath(sys.executable).startswith("/usr/bin/")
-    if is_system_python and os.geteuid() == 0 and shutil.which("apt-get"):
+    if may_install and is_system_python and os.geteuid() == 0 and shutil.which("apt-get"):
         _say(f"this Python has no ensurepip; installing the package {package}")
         apt = f"DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends {package}"
         script = f"{apt} || (apt-get update; {apt})"

@@ -10,6 +10,7 @@ import gc
 import os
 import signal
 import ssl
+from collections.abc import Generator
 from pathlib import Path
 
 import pytest
@@ -21,6 +22,7 @@ from tests.project.runner import FAILED_CHECKS
 pytest_plugins = [
     "tests.platforms",
     "tests.project.constraints",
+    "tests.project.reports",
     "tests.project.skips",
     "tests.project.tiers",
     "tests.project.time_limits",
@@ -59,6 +61,16 @@ settings.register_profile(
 )
 settings.register_profile("build", settings.get_profile("search"), derandomize=True, database=None)
 settings.load_profile("build")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Import the tests without garbage collection, which would free little."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -13,14 +13,14 @@ from typing import TypeVar
 
 import pytest
 
-from tests.project.runner import INSTALL
+from cluster.environment import INSTALL
 
 T = TypeVar("T")
 
 
 def program(find: Callable[[], T | None], what: str, package: str) -> T:
     """Return `find()`, after installing the package if needed. Skip the test if that fails."""
-    if not os.environ.get(INSTALL) or not shutil.which("apt-get") or os.geteuid():
+    if os.environ.get(INSTALL) != "1" or not shutil.which("apt-get") or os.geteuid():
         found = find()
     else:
         import fcntl  # not available on Windows
@@ -33,7 +33,9 @@ def program(find: Callable[[], T | None], what: str, package: str) -> T:
                 _install(package)
                 found = find()
     if found is None:
-        pytest.skip(f"there is no {what}: Debian's package is {package}")
+        pytest.skip(
+            f"there is no {what}: Debian's package is {package}; as root, {INSTALL}=1 installs it"
+        )
     return found
 
 

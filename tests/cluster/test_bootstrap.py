@@ -13,6 +13,7 @@ import time
 import zipfile
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -353,3 +354,21 @@ def test_a_missing_venv_package_is_named(tmp_path: Path, monkeypatch: pytest.Mon
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
     with pytest.raises(environment.SetupError, match=rf"apt install python{version}-venv"):
         environment.install("runtime", tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("group", "asked", "attempts"), [("runtime", "", 1), ("tests", "", 0), ("tests", "1", 1)]
+)
+def test_the_tests_install_the_venv_package_only_on_request(
+    group: str, asked: str, attempts: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    failing_apt = Mock(return_value=Mock(returncode=1))
+    monkeypatch.setattr(subprocess, "run", failing_apt)
+    monkeypatch.setenv(environment.INSTALL, asked)
+    monkeypatch.setitem(sys.modules, "ensurepip", None)
+    monkeypatch.setattr(sys, "executable", "/usr/bin/python3.x")
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(shutil, "which", lambda name: f"/usr/bin/{name}")
+    with pytest.raises(environment.SetupError, match="apt install"):
+        environment.install(group, tmp_path)
+    assert failing_apt.call_count == attempts

@@ -15,7 +15,7 @@ from raftcoord.errors import RevisionForgotten, UnknownVersion
 from raftcoord.local.data.layout import free_port
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, NodeProcess, OwnNodes, request
-from tests.released import RELEASES, Release, released_build
+from tests.released import V0_1_0B, Release, each_release_since, released_build
 
 
 @pytest.fixture
@@ -75,7 +75,7 @@ def test_a_client_of_the_lost_cluster_loses_its_lock_and_resyncs(
 def test_a_position_in_the_keys_of_a_lost_cluster_is_rejected(tmp_path: Path) -> None:
     port, versions = free_port(1), list[int]()
     for data in ("lost", "new"):
-        node = NodeProcess(tmp_path, "--dev", "--data", data, "--port", str(port))
+        node = NodeProcess(tmp_path, "--dev", "--data", data, "--port", str(port), fork_as="n1")
         try:
             node.ready(port)
             with Client(f"127.0.0.1:{port}") as client:
@@ -100,7 +100,7 @@ def test_two_restores_of_one_backup_issue_different_ids(tmp_path: Path) -> None:
             # In its own process, because the data folder stays locked until that exits.
             words = ["snapshot", "restore", backup, "--dev", str(tmp_path / data)]
             subprocess.run([sys.executable, "-m", "raftcoord", *words], check=True)
-        node = NodeProcess(tmp_path, "--dev", "--data", data, "--port", str(port))
+        node = NodeProcess(tmp_path, "--dev", "--data", data, "--port", str(port), fork_as="n1")
         try:
             node.ready(port)
             if not sessions:
@@ -129,13 +129,8 @@ def test_first_token_applies_only_to_the_first_start(tmp_path: Path) -> None:
     assert tokens == [700, 701]
 
 
-each_release_with_founding = pytest.mark.parametrize(
-    "release", RELEASES[1:], ids=lambda release: release.commit
-)
-
-
 @pytest.mark.slow
-@each_release_with_founding
+@each_release_since(V0_1_0B, defer_middle=True)
 def test_a_released_node_that_starts_late_continues_from_the_base(
     nodes: OwnNodes, release: Release
 ) -> None:
@@ -151,7 +146,7 @@ def test_a_released_node_that_starts_late_continues_from_the_base(
 
 
 @pytest.mark.slow
-@each_release_with_founding
+@each_release_since(V0_1_0B)
 def test_the_founding_file_of_a_released_node_opens(nodes: OwnNodes, release: Release) -> None:
     nodes.start("n1", flags=("--auto",), build=released_build(release))
     file = nodes.folder / "data-n1" / "founding"

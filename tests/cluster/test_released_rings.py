@@ -12,11 +12,11 @@ from raftcoord.local.commands.up import PROGRAM
 from tests.client.helpers import agree
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.cluster.helpers import BUILD
-from tests.released import Release, each_release, released_build
+from tests.released import FIRST, Release, each_release_since, released_build
 
 
 @pytest.mark.slow
-@each_release
+@each_release_since(FIRST, defer_middle=True)
 def test_members_hand_over_keys_through_released_nodes(tmp_path: Path, release: Release) -> None:
     cluster = LocalCluster(tmp_path, fake=False)
     cluster.environment[PROGRAM] = shlex.join([*BUILD, str(released_build(release))])

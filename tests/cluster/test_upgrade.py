@@ -28,7 +28,7 @@ from tests.cluster.harness import LocalCluster, wait_for
 from tests.cluster.helpers import BUILD, backup
 from tests.cluster.load import IDLE_PAUSE, answered
 from tests.cluster.teams import Team
-from tests.released import FIRST, LATEST, RELEASES, Release, each_release, released_build
+from tests.released import FIRST, Release, each_release, each_release_since, released_build
 
 NUMBERS = (1, 2, 3)
 NEWEST = LEVELS.highest
@@ -38,16 +38,7 @@ NEED_KEYS = {
     "/v1/keys/a": {"value": 1},
     "/v1/roles/a": {"rules": [{"verb": "read", "kind": "keys"}]},
 }
-each_live_upgrade = pytest.mark.parametrize(
-    "release",
-    [
-        pytest.param(
-            release, marks=() if release in (FIRST, LATEST) else pytest.mark.before_release
-        )
-        for release in RELEASES
-    ],
-    ids=lambda release: release.commit,
-)
+each_live_upgrade = each_release_since(FIRST, defer_middle=True)
 
 
 @pytest.fixture

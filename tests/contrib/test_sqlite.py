@@ -1,6 +1,6 @@
 """Fences and steps in each of sqlite3's transaction modes and SQLite's journal modes.
 
-The attribute `autocommit` needs Python 3.12. These tests are quick, so that CI runs them on its
+The attribute `autocommit` needs Python 3.12. These tests are basic, so that CI runs them on its
 newest Python, and lie outside the package `sql`, whose fixtures import the other drivers.
 """
 

@@ -1,9 +1,10 @@
 """`python3 -m tests.project.lowest_versions`: run tests with the oldest dependencies.
 
 It installs the lowest version that `pyproject.toml` allows for each dependency of the product, and
-that docs/start/install.md states for each integration, into temporary environments. Arguments
-replace the default selection of tests. In a new clone, run `python3 -m tests` first: its `.venv`
-has uv, and runs the local clusters. The variable `PYTHON` selects another interpreter.
+that docs/start/install.md states for each integration, into temporary environments. `--sample`
+selects a few tests for each dependency; other arguments replace those for pytest. In a new clone,
+run `python3 -m tests` first: its `.venv` has uv, and runs the local clusters. The variable `PYTHON`
+selects another interpreter.
 """
 
 from __future__ import annotations
@@ -73,6 +74,20 @@ DEPENDENCY_TESTS = (
     *files("contrib", "postgres sqlite"),
 )
 """Tests of the code that calls each dependency."""
+DEPENDENCY_SAMPLE = (
+    *files("machine/compatibility", "encoding"),
+    *files("simple", "hashing"),
+    *files("server/connections", "server"),
+    *files("server/handling", "bad_input"),
+    *files("server/saga_callbacks", "responses"),
+    *files("client/transport", "credentials"),
+    *files("server/grpc", "calls"),
+    *files("server/operations", "metrics traces"),
+    *files("cli", "certs keys views"),
+    *files("contrib/sql", "fences"),
+    *files("contrib", "sqlite"),
+)
+"""The part of `DEPENDENCY_TESTS` that each build runs. It uses every dependency."""
 PYTHON_TESTS = (
     *files("client/runtime", "background callables forks interpreter"),
     *files("client/locks", "interruptions orphans thread_pools"),
@@ -81,7 +96,7 @@ PYTHON_TESTS = (
     *files("consensus/storage", "journal_real real_file"),
     *("tests/client/lifetimes", "tests/testing"),
 )
-"""Quick tests of code that depends on Python's version. CI runs the others only on the newest."""
+"""Basic tests of code that depends on Python's version. CI runs the others only on the newest."""
 INSTALLING_TESTS = files("contrib", "frameworks greenlets lock_holders tooz")
 """Tests that build environments of their own, and are all marked `slow`."""
 SERVER_EXTRA_TESTS = files(
@@ -98,6 +113,7 @@ RUNS = (
     ),
 )
 """Arguments for pytest."""
+SAMPLE_RUN = (*QUICK, *DEPENDENCY_SAMPLE, *PYTHON_TESTS)
 
 
 def lowest_versions(extra: str | None = None) -> dict[str, str]:
@@ -150,7 +166,7 @@ def main(arguments: list[str]) -> int:
             return subprocess.call([python, "-m", "pytest", "-q", *run], cwd=ROOT, env=variables)
 
         if arguments:
-            return test(arguments)
+            return test(SAMPLE_RUN if arguments == ["--sample"] else arguments)
         statuses = [test(run) for run in RUNS]
         server = lowest_versions("server")
         write_constraints(folder, own | server)

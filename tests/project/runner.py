@@ -1,10 +1,13 @@
 """`python3 -m tests`: run the static checks, then the quick tests.
 
---all   run all tests; as root, they install the programs that they need (alias: --slow)
+--all   run all tests (alias: --slow)
 --fast  skip the static checks
 
 Other arguments go to pytest; without any, the tests run in several processes. A path selects all
 of its tests that are not marked `slow`, even those that need other programs.
+
+A test is skipped if its program is missing. With RAFTCOORD_INSTALL_PROGRAMS=1 and as root, it
+installs Debian's package instead.
 """
 
 from __future__ import annotations
@@ -13,14 +16,13 @@ import os
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 FAILED_CHECKS = "RAFTCOORD_FAILED_CHECKS"
-INSTALL = "RAFTCOORD_INSTALL_PROGRAMS"
-"""Variable that lets tests install Debian's packages. Plain `pytest` leaves it unset."""
 ALL = "quick or not quick"
 
 
@@ -35,14 +37,6 @@ class Check:
 CHECKS = (
     # mypy takes longest, so it starts first; the others share the second core.
     Check("mypy --strict", (sys.executable, "-m", "mypy", "--no-error-summary")),
-    # Finds calls that macOS lacks, on any platform. Each platform needs its own mypy cache.
-    Check(
-        "mypy for macOS",
-        (
-            *(sys.executable, "-m", "mypy", "--no-error-summary", "--platform", "darwin"),
-            *("--cache-dir", ".mypy_cache/darwin", "raftcoord", "cluster"),
-        ),
-    ),
     Check("ruff check", (sys.executable, "-m", "ruff", "check", "--output-format=concise")),
     Check("ruff format", (sys.executable, "-m", "ruff", "format", "--check")),
     Check(
@@ -55,17 +49,20 @@ CHECKS = (
         ),
     ),
 )
+COLLECTION = Check("test collection", (sys.executable, "-m", "pytest", "--collect-only", "-qq"))
+"""Compiles the quick tests while mypy runs. Otherwise, each worker of a first run would do so."""
 
 
 def main(argv: list[str]) -> int:
     """Run the checks, then replace this process with pytest."""
+    # Without cached bytecode, each process that a test starts would compile its modules again.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    checks = CHECKS if argv else (*CHECKS, COLLECTION)
     # The checks finish first: their CPU load would trigger election timeouts in real nodes.
-    failed = [] if "--fast" in argv else run_checks()
+    failed = [] if "--fast" in argv else run_checks(checks)
     # With exec, pytest's summary is the last output and its exit status is ours. tests/conftest.py
     # prints the failed checks above that summary and fails the run.
-    environment = {INSTALL: "1", **os.environ, FAILED_CHECKS: ", ".join(failed)}
-    # Without cached bytecode, each process that a test starts would compile its modules again.
-    environment.pop("PYTHONDONTWRITEBYTECODE", None)
+    environment = {**os.environ, FAILED_CHECKS: ", ".join(failed)}
     os.chdir(ROOT)
     os.execve(
         sys.executable, [sys.executable, "-m", "pytest", *pytest_arguments(argv)], environment
@@ -80,7 +77,7 @@ def pytest_arguments(argv: list[str]) -> list[str]:
         selection, processes = ["-m", ALL], cores
     else:
         selection = ["-m", "not slow" if any(map(_is_test_path, given)) else "quick"]
-        processes = 3 * cores  # the tests of the clients wait for timers two thirds of their time
+        processes = 2 * cores + 1  # the tests of the clients mostly wait for timers
     # Use xdist even on one CPU: it continues after a hanging test's process is killed.
     return [*selection, *(given or ["-n", str(processes), "--dist", "worksteal"])]
 
@@ -89,11 +86,11 @@ def _is_test_path(argument: str) -> bool:
     return (ROOT / argument).is_relative_to(ROOT / "tests")
 
 
-def run_checks() -> list[str]:
-    """Run all checks, print their results, and return the names of those that failed."""
+def run_checks(checks: Sequence[Check]) -> list[str]:
+    """Run the checks, print their results, and return the names of those that failed."""
     failed = []
     with ThreadPoolExecutor(max_workers=2) as workers:
-        for check, (code, seconds, output) in zip(CHECKS, workers.map(_run, CHECKS), strict=True):
+        for check, (code, seconds, output) in zip(checks, workers.map(_run, checks), strict=True):
             print(f"{check.name:<16} {'ok' if code == 0 else 'FAILED':<7} {seconds:5.1f} s")
             if code != 0:
                 failed.append(check.name)

@@ -17,7 +17,13 @@ from cluster import environment
 from cluster.environment import canonical, read_pins
 from raftcoord.server.connections.binding import TESTED
 from tests.project.constraints import all_pins
-from tests.project.lowest_versions import RUNS, SERVER_EXTRA_TESTS, lowest_versions, stated_versions
+from tests.project.lowest_versions import (
+    RUNS,
+    SAMPLE_RUN,
+    SERVER_EXTRA_TESTS,
+    lowest_versions,
+    stated_versions,
+)
 from tests.project.runner import FAILED_CHECKS, ROOT
 
 FILES = list(environment.PINS.glob("*.txt"))
@@ -112,7 +118,7 @@ def test_every_dependency_has_a_lowest_version_to_test() -> None:
 
 
 def test_the_tests_for_the_lowest_versions_exist() -> None:
-    words = [word for run in (*RUNS, SERVER_EXTRA_TESTS) for word in run]
+    words = [word for run in (*RUNS, SAMPLE_RUN, SERVER_EXTRA_TESTS) for word in run]
     assert [word for word in words if "/" in word and not (ROOT / word).exists()] == []
 
 

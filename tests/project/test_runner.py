@@ -8,16 +8,19 @@ from pathlib import Path
 
 import pytest
 
+from cluster.environment import INSTALL
 from tests import debian
 from tests.debian import program
-from tests.project.runner import ALL, FAILED_CHECKS, INSTALL, ROOT, pytest_arguments
+from tests.project.runner import ALL, FAILED_CHECKS, ROOT, main, pytest_arguments
 from tests.project.skips import FORBID_SKIPS
 from tests.project.tiers import (
+    BASIC_EXCEPTIONS,
     COMPUTING,
     COMPUTING_EXCEPTIONS,
+    COSTLY,
     FULL_ONLY,
     LONG_FILES,
-    QUICK_EXCEPTIONS,
+    SAMPLED,
 )
 
 PROGRAM = """
@@ -61,7 +64,18 @@ def test_arguments_select_a_tier(line: str, selection: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "name", sorted({*FULL_ONLY, *QUICK_EXCEPTIONS, *COMPUTING, *COMPUTING_EXCEPTIONS, *LONG_FILES})
+    "name",
+    sorted(
+        {
+            *FULL_ONLY,
+            *BASIC_EXCEPTIONS,
+            *COSTLY,
+            *SAMPLED,
+            *COMPUTING,
+            *COMPUTING_EXCEPTIONS,
+            *LONG_FILES,
+        }
+    ),
 )
 def test_tiers_name_existing_tests(name: str) -> None:
     path, _, function = name.partition("::")
@@ -74,13 +88,13 @@ def test_no_module_imports_a_test_file():
     assert [path for path in ROOT.glob("tests/**/*.py") if imports.search(path.read_text())] == []
 
 
-def test_a_quick_test_cannot_use_or_install_other_programs() -> None:
+def test_a_basic_test_cannot_use_or_install_other_programs() -> None:
     with pytest.raises(pytest.fail.Exception, match="must not need a shell"):
         debian.program(lambda: "/bin/sh", "a shell", "dash")
     assert os.environ["PIP_NO_INDEX"] == "1"
 
 
-@pytest.mark.parametrize(("asked", "expected"), [("", []), ("1", ["absent"])])
+@pytest.mark.parametrize(("asked", "expected"), [("", []), ("0", []), ("1", ["absent"])])
 def test_system_packages_are_installed_only_on_request(asked, expected, monkeypatch, tmp_path):
     installed = []
     monkeypatch.setenv(INSTALL, asked)
@@ -91,6 +105,31 @@ def test_system_packages_are_installed_only_on_request(asked, expected, monkeypa
     with pytest.raises(pytest.skip.Exception, match="package is absent"):
         program(lambda: None, "program", "absent")
     assert installed == expected
+
+
+@pytest.mark.parametrize("line", ["--fast", "--fast --all", "--fast tests/contrib"])
+def test_the_runner_requests_no_system_packages(line, monkeypatch):
+    environments = []
+    monkeypatch.setattr("os.environ", {})
+    monkeypatch.setattr("os.execve", lambda *arguments: environments.append(arguments[2]))
+    main(line.split())
+    assert [INSTALL in environment for environment in environments] == [False]
+
+
+def collected(selection: str) -> set[str]:
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", selection]
+    output = subprocess.check_output(command, cwd=ROOT, env=os.environ | {FAILED_CHECKS: ""})
+    return {line for line in output.decode().splitlines() if "::" in line}
+
+
+@pytest.mark.slow
+def test_quick_tests_cover_each_package_and_both_clients_and_kill_a_leader():
+    quick = collected("quick")
+    packages = {file.parent.name for file in ROOT.glob("tests/*/__init__.py")}
+    assert {test.split("/")[1] for test in quick} == packages - {"platforms"}
+    assert any("test_a_lock_outlives_its_leader" in test for test in quick)
+    for client in "[sync", "[async":
+        assert sum(client in test for test in quick) > 50
 
 
 SKIPPING = """

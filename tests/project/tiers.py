@@ -1,13 +1,18 @@
-"""Pytest hooks that give the mark `quick` to the tests that `python3 -m tests` runs.
+"""Pytest hooks that divide the tests into tiers, by giving them marks.
 
-A test is quick unless it is marked `slow` or lies in one of `FULL_ONLY`. A quick test cannot
-install anything, so a test in the wrong tier fails even where its program is present.
+- `basic`: the test is neither marked `slow` nor in `FULL_ONLY`. It cannot install anything, so a
+  test in the wrong tier fails even where its program is present.
+- `quick`: the basic tests that `python3 -m tests` runs. `COSTLY` and `SAMPLED` keep them within
+  three minutes on two cores.
+- `computing`: the test is in `COMPUTING`.
 
-They also give the mark `computing`, and set the order in which the full build runs the files.
+The full build runs all tiers. These hooks also set the order of its files.
 """
 
 from __future__ import annotations
 
+import zlib
+from collections import defaultdict
 from collections.abc import Generator
 from pathlib import Path
 from typing import NoReturn
@@ -45,7 +50,9 @@ FULL_ONLY = (
     "tests/server/connections/test_attacks.py::test_frames_are_not_kept",
     "tests/server/connections/test_parsers_agree.py::test_odd_requests",
 )
-QUICK_EXCEPTIONS = (
+BASIC_EXCEPTIONS = (
+    "tests/bench/test_stats.py",
+    "tests/chaos/checkers/test_scenarios.py",
     "tests/console/test_serving.py",
     "tests/console/test_texts.py",
     # Some of its cases need Python 3.12, and CI runs the other tests on 3.11.
@@ -54,6 +61,42 @@ QUICK_EXCEPTIONS = (
     "tests/cluster/test_real_faults.py::test_the_leader_is_killed_under_load",
     "tests/cluster/test_real_nodes.py::test_a_lock_outlives_its_leader_and_a_whole_restart",
 )
+COSTLY = (
+    "tests/cli/test_imports.py",
+    "tests/client/locks/test_names.py::test_lock_run_takes_a_name",
+    "tests/client/test_outages.py",
+    "tests/client/transport/test_idle.py",
+    "tests/cluster/test_real_faults.py",
+    "tests/machine/resources/test_lock_cost.py",
+    "tests/machine/store/test_accounts.py",
+    "tests/machine/store/test_growth.py",
+    "tests/machine/store/test_snapshot.py::test_any_changed_byte_is_found_and_changes_nothing",
+    "tests/project/test_guide_effects.py",
+    "tests/project/test_placement_figures.py",
+    "tests/project/test_runner.py::test_a_static_check_decides_a_run_whose_tests_pass",
+    "tests/server/connections/test_attacks.py",
+    "tests/server/connections/test_parsers_agree.py::test_random_requests_in_random_chunks",
+    "tests/server/operations/test_certificates.py",
+    "tests/server/operations/test_memory_limit.py",
+    "tests/server/operations/test_restarts.py",
+    "tests/server/process/test_blocked_log.py",
+    "tests/server/process/test_connection_limit.py",
+    "tests/server/routes/test_watch.py::test_a_slow_reader_is_disconnected",
+    "tests/testing/test_exported_name.py",
+    "tests/testing/test_one_cluster.py",
+    "tests/testing/test_rising_tokens.py",
+)
+"""Basic tests that take too much processor time to be quick; `--processor-times` finds them."""
+SAMPLED = (
+    "tests/client/",
+    "tests/consensus/",
+    "tests/fuzz/",
+    "tests/machine/resources/",
+    "tests/machine/test_properties.py",
+    "tests/machine/test_slices.py",
+    "tests/server/",
+)
+"""Here, only one case of each parametrized test is quick."""
 COMPUTING = (
     "tests/chaos/checkers/",
     "tests/chaos/judges/",
@@ -71,8 +114,15 @@ COMPUTING_EXCEPTIONS = (
     "tests/chaos/simulation/test_pool.py",
     "tests/machine/store/test_growth.py",
 )
-LONG_FILES = ("tests/project/", "tests/contrib/", "tests/cluster/", "tests/platforms/")
-"""Folders in which one file can take minutes."""
+LONG_FILES = (
+    "tests/project/",
+    "tests/contrib/etcd/",
+    "tests/contrib/test_frameworks.py",
+    "tests/cluster/",
+    "tests/contrib/",
+    "tests/platforms/",
+)
+"""Paths in which one file can take minutes, the longest first."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -82,39 +132,56 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Omit files without a quick test; importing them would cost each process four seconds."""
-    if config.option.markexpr != "quick" or not collection_path.is_relative_to(ROOT):
+    """Omit files without a basic test; importing them would cost each process four seconds."""
+    selects_basic = config.option.markexpr in ("quick", "basic", "basic and not quick")
+    if not selects_basic or not collection_path.is_relative_to(ROOT):
         return None
     name = collection_path.relative_to(ROOT).as_posix()
-    has_exception = any(exception.startswith(name) for exception in QUICK_EXCEPTIONS)
+    has_exception = any(exception.startswith(name) for exception in BASIC_EXCEPTIONS)
     return True if name.startswith(FULL_ONLY) and not has_exception else None
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    is_eligible = item.nodeid.startswith(QUICK_EXCEPTIONS) or not item.nodeid.startswith(FULL_ONLY)
+    is_eligible = item.nodeid.startswith(BASIC_EXCEPTIONS) or not item.nodeid.startswith(FULL_ONLY)
     if is_eligible and not item.get_closest_marker("slow"):
-        item.add_marker(pytest.mark.quick)
+        item.add_marker(pytest.mark.basic)
     if item.nodeid.startswith(COMPUTING) and not item.nodeid.startswith(COMPUTING_EXCEPTIONS):
         item.add_marker(pytest.mark.computing)
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Begin with the long files if `--no-loadscope-reorder` is given, so that workers end together.
+def _quick_tests(items: list[pytest.Item]) -> list[pytest.Item]:
+    cases_by_test = defaultdict(list)
+    for item in items:
+        if item.get_closest_marker("basic") and not item.nodeid.startswith(COSTLY):
+            cases_by_test[item.nodeid.partition("[")[0]].append(item)
+    quick = []
+    for test, cases in cases_by_test.items():
+        if test.startswith(SAMPLED):
+            # Not always the first case, which would leave the blocking client untested.
+            quick.append(cases[zlib.crc32(test.encode()) % len(cases)])
+        else:
+            quick.extend(cases)
+    return quick
 
-    xdist's own order ends with the files that have the fewest tests, which include the longest.
-    """
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` and `-k` deselect tests
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    for item in _quick_tests(items):
+        item.add_marker(pytest.mark.quick)
+    # Begin with the long files, so that the workers end together. xdist's own order ends with the
+    # files that have the fewest tests, which include the longest.
     if not config.getoption("loadscopereorder", True):
-        items.sort(key=lambda item: not item.nodeid.startswith(LONG_FILES))
+        items.sort(key=lambda item: [not item.nodeid.startswith(one) for one in LONG_FILES])
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
     with pytest.MonkeyPatch.context() as patch:
-        if item.get_closest_marker("quick"):
+        if item.get_closest_marker("basic"):
             patch.setattr(debian, "program", _reject_program)
             patch.setenv("PIP_NO_INDEX", "1")
         return (yield)
 
 
 def _reject_program(_find: object, what: str, _package: str) -> NoReturn:
-    pytest.fail(f"a quick test must not need {what}; mark it `slow` or move it to tests/contrib")
+    pytest.fail(f"a basic test must not need {what}; mark it `slow` or move it to tests/contrib")

@@ -57,7 +57,7 @@ from tests.machine.logs import Entry, LogMaker
 from tests.machine.resources.tracked_helpers import random_command
 from tests.machine.stories_helpers import STORIES
 from tests.machine.story import Story
-from tests.released import FIRST, RELEASES, RENAMED_BOUNDS, V0_3_0, Release, released_build
+from tests.released import FIRST, LATEST, RELEASES, RENAMED_BOUNDS, V0_3_0, Release, released_build
 
 REPLAY = Path(__file__).with_name("replay.py")
 SMALL = {
@@ -91,7 +91,7 @@ def replay(build: Path, limits_and_logs: str) -> str:
 @pytest.fixture(autouse=True, scope="module")
 def _clear_caches() -> Iterator[None]:
     yield
-    for function in replay, saga_log, budget_log:
+    for function in replay, logs_with_small_limits, saga_log, budget_log:
         function.cache_clear()
 
 
@@ -114,8 +114,18 @@ def states(release: Release, logs: list[list[Entry]], **changed: int) -> list[li
 
 
 def each_level_from(lowest: int) -> pytest.MarkDecorator:
-    """Run a test with each release, at each of its levels from `lowest` on."""
-    pairs = [(one, level) for one in RELEASES for level in range(lowest, one.level + 1)]
+    """Run a test with each release, at each of its levels from `lowest` on.
+
+    A release has a lower level only during an upgrade. If an earlier release already had that
+    level, the pair repeats that release's, and is left to `.ci/long`.
+    """
+    pairs = []
+    for level in range(lowest, LATEST.level + 1):
+        releases = [one for one in RELEASES if one.level >= level]
+        for one in releases:
+            is_repetition = one != releases[0] and level < one.level
+            marks = pytest.mark.before_release if is_repetition else ()
+            pairs.append(pytest.param(one, level, marks=marks))
     return pytest.mark.parametrize(
         ("release", "level"), pairs, ids=lambda value: getattr(value, "commit", value)
     )
@@ -259,14 +269,18 @@ def random_log(seed: int, level: int) -> list[Entry]:
     return log
 
 
+@cache
+def logs_with_small_limits(level: int) -> list[list[Entry]]:
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in SMALL.items():
+            present = RENAMED_BOUNDS.get(name, name)
+            patch.setattr(owner_of_bound(present), present, value)
+        return [random_log(10 * level + seed, level) for seed in range(3)]
+
+
 @each_level_from(1)
-def test_random_logs_leave_the_same_state(
-    release: Release, level: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for name, value in SMALL.items():
-        present = RENAMED_BOUNDS.get(name, name)
-        monkeypatch.setattr(owner_of_bound(present), present, value)
-    logs = [random_log(10 * level + seed, level) for seed in range(3)]
+def test_random_logs_leave_the_same_state(release: Release, level: int) -> None:
+    logs = logs_with_small_limits(level)
     known = SMALL.keys() - ({"KEY_HISTORY"} if release.level < KEY_STORE else set())
     old, new = states(release, logs, **{name: SMALL[name] for name in known})
     assert old == new
