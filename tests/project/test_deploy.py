@@ -242,7 +242,7 @@ def test_no_two_services_build_the_same_tag() -> None:
 
 
 def test_image_uses_the_newest_python_that_ci_tests() -> None:
-    (versions,) = re.findall(r"for version in (.*);", (ROOT / ".ci" / "install").read_text())
+    (versions,) = re.findall(r"versions=\((.*)\)", (ROOT / ".ci" / "install").read_text())
     tested = re.findall(r"\b3\.(\d+)\b", versions)
     bases = {rest.split()[0] for word, rest in image() if word == "FROM"}
     assert bases == {f"python:3.{max(map(int, tested))}-slim"}
