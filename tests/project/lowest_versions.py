@@ -163,7 +163,8 @@ def main(arguments: list[str]) -> int:
         write_constraints(folder, external | versions | COMPANIONS)
 
         def test(run: Sequence[str]) -> int:
-            return subprocess.call([python, "-m", "pytest", "-q", *run], cwd=ROOT, env=variables)
+            command = [python, "-m", "pytest", "-q", "--early-failures", *run]
+            return subprocess.call(command, cwd=ROOT, env=variables)
 
         if arguments:
             return test(SAMPLE_RUN if arguments == ["--sample"] else arguments)

@@ -79,7 +79,10 @@ def pytest_arguments(argv: list[str]) -> list[str]:
         selection = ["-m", "not slow" if any(map(_is_test_path, given)) else "quick"]
         processes = 2 * cores + 1  # the tests of the clients mostly wait for timers
     # Use xdist even on one CPU: it continues after a hanging test's process is killed.
-    return [*selection, *(given or ["-n", str(processes), "--dist", "worksteal"])]
+    return [
+        *selection,
+        *(given or ["-n", str(processes), "--dist", "worksteal", "--early-failures"]),
+    ]
 
 
 def _is_test_path(argument: str) -> bool:

@@ -24,9 +24,9 @@ timed_steps() {{
     step passing 4m touch passed
 }}
 computing_steps() {{
-    step failing 4m sh -c 'printf reason >&2; exit 3'
+    step failing 4m "{sys.executable}" .ci/reap.py sh -c 'printf reason >&2; exit 3'
     step hanging 0.1s sleep 600
-    step burning 4m "{sys.executable}" -c "{BURN}"
+    step burning 4m "{sys.executable}" .ci/reap.py setsid --fork "{sys.executable}" -c "{BURN}"
 }}
 main "$@"
 """
@@ -37,7 +37,8 @@ def start(tmp_path):
     """Provide a function that starts `BUILD`. Its first step ends when `gate` is written."""
     require_linux("GNU's timeout and tail")
     (tmp_path / ".ci").mkdir()
-    shutil.copy(ROOT / ".ci/steps", tmp_path / ".ci")
+    for name in "steps", "reap.py":
+        shutil.copy(ROOT / ".ci" / name, tmp_path / ".ci")
     (tmp_path / ".ci/install").touch()
     (tmp_path / "build").write_text(BUILD)
     os.mkfifo(tmp_path / "gate")

@@ -63,7 +63,6 @@ def test_shop_passes_chaos(shop: Shop) -> None:
     assert status == 0, output
 
 
-@pytest.mark.before_release  # a mutant, which tests the check of the previous test
 def test_check_fails_if_steps_are_unsafe_to_repeat(shop: Shop) -> None:
     shop.make_unsafe()
     status, output = shop.run_chaos(SHORT_RUN)
