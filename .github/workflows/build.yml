@@ -23,6 +23,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: python3 -m tests
+      - run: python3 -m tests --fast -m "basic and not quick" -n 5 --dist worksteal
       - run: bash .ci/release
 
   full:

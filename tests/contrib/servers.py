@@ -57,16 +57,15 @@ def _run(folder: Path, *command: str | Path) -> None:
     assert done.returncode == 0, done.stderr
 
 
-def _initialize(folder: Path) -> None:
-    _run(folder, programs() / "initdb", "-D", "data", "-A", "trust", "-U", USER, "-N")
-
-
 @cache
 def _initial_data() -> Path:
-    """Return a new server's data folder. Copying it takes a tenth of the time of `initdb`."""
+    """Return a new server's data folder. Copying it takes a tenth of the time of `initdb`.
+
+    The copies share a system identifier, which raftcoord does not read.
+    """
     folder = _new_folder()
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
-    _initialize(folder)
+    _run(folder, programs() / "initdb", "-D", "data", "-A", "trust", "-U", USER, "-N")
     return folder / "data"
 
 
@@ -76,16 +75,10 @@ class Server:
     Args:
         copy_of: start from a base backup of this server.
         standby: keep following that server until `promote`.
-        own_identifier: give it a system identifier that no other server has.
     """
 
     def __init__(
-        self,
-        *,
-        max_prepared: int = 50,
-        copy_of: Server | None = None,
-        standby: bool = False,
-        own_identifier: bool = False,
+        self, *, max_prepared: int = 50, copy_of: Server | None = None, standby: bool = False
     ) -> None:
         self._programs = programs()
         self._as = as_server_user()
@@ -95,8 +88,6 @@ class Server:
             options = ["-N", "--checkpoint=fast", "--no-manifest", *(["-R"] if standby else [])]
             program = self._programs / "pg_basebackup"
             _run(self.folder, program, "-D", "data", "-d", copy_of.dsn, *options)
-        elif own_identifier:
-            _initialize(self.folder)
         else:
             _run(self.folder, "cp", "-Rp", _initial_data(), "data")
         self.start()

@@ -136,7 +136,7 @@ FULL_COPIES = World.full_dump, World.template, World.base_backup, World.promoted
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[list[Server]]:
-    with closing(Server()) as first, closing(Server(own_identifier=True)) as second:
+    with closing(Server()) as first, closing(Server()) as second:
         for server in first, second:
             server.do("create role app login")
         yield [first, second]

@@ -77,20 +77,21 @@ DEPENDENCY_TESTS = (
 DEPENDENCY_SAMPLE = (
     *files("machine/compatibility", "encoding"),
     *files("simple", "hashing"),
-    *files("server/connections", "server"),
+    *files("server/connections", "server stream"),
     *files("server/handling", "bad_input"),
-    *files("server/saga_callbacks", "responses"),
+    *files("server/saga_callbacks", "callbacks"),
     *files("client/transport", "credentials"),
     *files("server/grpc", "calls"),
     *files("server/operations", "metrics traces"),
     *files("cli", "certs keys views"),
-    *files("contrib/sql", "fences"),
+    *files("contrib/sql", "cancellation fences"),
     *files("contrib", "sqlite"),
 )
-"""The part of `DEPENDENCY_TESTS` that each build runs. It uses every dependency."""
+"""The part of `DEPENDENCY_TESTS` that each build runs. It uses every dependency, and must reach the
+code that exists only for an old version."""
 PYTHON_TESTS = (
     *files("client/runtime", "background callables forks interpreter"),
-    *files("client/locks", "interruptions orphans thread_pools"),
+    *files("client/locks", "helper_tasks interruptions orphans thread_pools"),
     *files("client/members", "endings forks"),
     *files("consensus/transport", "tls transport"),
     *files("consensus/storage", "journal_real real_file"),
@@ -113,7 +114,10 @@ RUNS = (
     ),
 )
 """Arguments for pytest."""
-SAMPLE_RUN = (*QUICK, *DEPENDENCY_SAMPLE, *PYTHON_TESTS)
+SAMPLE_RUNS = (
+    (*QUICK, *DEPENDENCY_SAMPLE, *PYTHON_TESTS),
+    ("-k", "in_web_frameworks", *files("contrib", "frameworks")),
+)
 
 
 def lowest_versions(extra: str | None = None) -> dict[str, str]:
@@ -166,8 +170,11 @@ def main(arguments: list[str]) -> int:
             command = [python, "-m", "pytest", "-q", "--early-failures", *run]
             return subprocess.call(command, cwd=ROOT, env=variables)
 
+        if arguments == ["--sample"]:
+            statuses = [test(run) for run in SAMPLE_RUNS]
+            return int(any(statuses))
         if arguments:
-            return test(SAMPLE_RUN if arguments == ["--sample"] else arguments)
+            return test(arguments)
         statuses = [test(run) for run in RUNS]
         server = lowest_versions("server")
         write_constraints(folder, own | server)

@@ -2,10 +2,12 @@
 
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
 import sys
+from collections import defaultdict
 
 import pytest
 
@@ -108,6 +110,37 @@ def test_the_manual_says_when_to_run_each_step_of_the_long_check():
     steps = usage.partition("steps: install ")[2].split()
     page = (ROOT / "docs/internals/contributing.md").read_text()
     assert sorted(re.findall(r"^\| `([\w-]+)` \|", page, re.M)) == sorted(steps) != []
+
+
+LISTING = """
+step() { printf '%q ' "forbid=${RAFTCOORD_FORBID_SKIPS-}" "$@"; echo; }
+main() { timed_steps; computing_steps; }
+"""
+
+
+def selections_of_the_build(folder):
+    """Return the marker expression of each step that runs `python3 -m tests` on all folders."""
+    shutil.copy(ROOT / ".ci/run", folder)
+    (folder / "steps").write_text((ROOT / ".ci/steps").read_text() + LISTING)
+    variables = {"PATH": os.environ["PATH"], "PYTHON": sys.executable}
+    listing = subprocess.check_output(["bash", folder / "run"], env=variables, text=True)
+    selections = []
+    for line in listing.splitlines():
+        assert line.startswith("forbid=1 ")
+        _, is_tests, rest = line.partition(" -m tests ")
+        arguments = shlex.split(rest)
+        if is_tests and not any("tests/" in word or word == "-k" for word in arguments):
+            selections.append(arguments[arguments.index("-m") + 1] if arguments else "quick")
+    return selections
+
+
+@pytest.mark.parametrize(
+    "marks", ["", "slow", "computing", "basic", "basic computing", "basic quick"]
+)
+def test_the_build_runs_each_tier_once_and_forbids_skips(marks, tmp_path):
+    require_linux("a current bash")
+    has_mark = defaultdict(bool, dict.fromkeys(marks.split(), True))
+    assert sum(eval(one, {}, has_mark) for one in selections_of_the_build(tmp_path)) == 1
 
 
 REPORTED = f"""

@@ -19,7 +19,7 @@ from raftcoord.server.connections.binding import TESTED
 from tests.project.constraints import all_pins
 from tests.project.lowest_versions import (
     RUNS,
-    SAMPLE_RUN,
+    SAMPLE_RUNS,
     SERVER_EXTRA_TESTS,
     lowest_versions,
     stated_versions,
@@ -118,7 +118,7 @@ def test_every_dependency_has_a_lowest_version_to_test() -> None:
 
 
 def test_the_tests_for_the_lowest_versions_exist() -> None:
-    words = [word for run in (*RUNS, SAMPLE_RUN, SERVER_EXTRA_TESTS) for word in run]
+    words = [word for run in (*RUNS, *SAMPLE_RUNS, SERVER_EXTRA_TESTS) for word in run]
     assert [word for word in words if "/" in word and not (ROOT / word).exists()] == []
 
 

@@ -66,6 +66,11 @@ def test_controls_fail_only_if_the_product_has_the_bug(monkeypatch: pytest.Monke
     assert mutate(*arguments) == 1
 
 
+def test_control_run_that_exceeds_its_time_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("chaos.mutation.search.CPU_LIMIT", 0.001)
+    assert mutate("--controls", "--only", "two-holders", "--jobs", "1") == 1
+
+
 def test_control_run_finds_violations_up_to_its_deadline() -> None:
     def control(until: float) -> Failure | None:
         attempt = Attempt("session-lives-too-long", 1, control=True, until=until)

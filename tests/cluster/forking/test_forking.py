@@ -29,7 +29,7 @@ def _linux():
 
 @pytest.fixture
 def build(tmp_path):
-    """Provide a build whose nodes print what they have got, and exit."""
+    """Provide a build whose nodes print a hash, their arguments, folder and a variable."""
     package = tmp_path / "build" / "raftcoord"
     package.mkdir(parents=True)
     (package / "__init__.py").touch()
