@@ -161,7 +161,8 @@ def _database() -> Iterator[Any]:
                         duplicate.shutdown(socket.SHUT_RDWR)
             has_progressed.clear()
 
-    threading.Thread(target=watch, name="raftcoord-database-timeout", daemon=True).start()
+    watchdog = threading.Thread(target=watch, name="raftcoord-database-timeout", daemon=True)
+    watchdog.start()
     try:
         with connection.execute_wrapper(note_progress):
             yield connection
@@ -170,3 +171,4 @@ def _database() -> Iterator[Any]:
         raise
     finally:
         is_done.set()
+        watchdog.join()  # if its wait has just expired, it must not break the next connection

@@ -2,6 +2,8 @@
 
 import subprocess
 import sys
+import threading
+import time
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
@@ -118,8 +120,8 @@ def test_first_run_is_at_the_start_time(site, one_off):
 def test_edited_crontab_waits_for_its_next_time(site):
     site.add(every=9 * 86_400, last_run_at=ago(days=2))
     site.tick()
-    time = ago(minutes=30)
-    crontab = site.models.CrontabSchedule.objects.create(minute=time.minute, hour=time.hour)
+    past = ago(minutes=30)
+    crontab = site.models.CrontabSchedule.objects.create(minute=past.minute, hour=past.hour)
     site.update(interval=None, crontab=crontab)
     assert site.tick() == []
 
@@ -151,6 +153,31 @@ def test_ticks_end_while_the_database_is_silent(site, silent_address, monkeypatc
         site.beats[0].tick()  # waits for a response
         site.beats[0].tick()  # waits for a connection
     assert (site.sent, caplog.text.count("could not read")) == ([], 1)
+    assert site.tick() == ["job"]
+
+
+def test_late_timeout_spares_the_next_connection(site, silent_address, monkeypatch):
+    watchdogs = set()
+
+    class LateEvent(threading.Event):
+        def wait(self, timeout):
+            watchdogs.add(threading.current_thread())
+            if not (is_set := super().wait(timeout)):
+                time.sleep(2)  # the thread gets no processor until connecting has failed, at 2 s
+            return is_set
+
+    site.add(last_run_at=ago(days=1))
+    connection.close()
+    with monkeypatch.context() as patch:
+        late = SimpleNamespace(Event=LateEvent, Thread=threading.Thread)
+        patch.setattr("raftcoord.contrib.django_celery_beat.threading", late)
+        patch.setattr("raftcoord.contrib.django_celery_beat.DATABASE_TIMEOUT", 1)
+        host, port = silent_address.split(":")
+        patch.setitem(connection.settings_dict, "OPTIONS", {"host": host, "port": port})
+        site.beats[0].tick()
+    connection.ensure_connection()
+    (watchdog,) = watchdogs
+    watchdog.join()
     assert site.tick() == ["job"]
 
 
