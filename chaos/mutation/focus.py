@@ -102,6 +102,7 @@ FOCUS: dict[str, dict[str, Any]] = {
         {"flip_entry": 4, "flip_journal": 1, "flip_snapshot": 4, "snapshot": 2, "kill": 1},
         load=80.0,
     ),
+    "lost-folders": _short({"delete_folder": 1, "hide_folder": 1}, pause=1.0, load=20.0),
     # Members lose acknowledged entries that few others hold.
     "corrupt-tails": _short(
         {"flip_needed_tail": 5, "flip_tail": 1, "kill": 1}, seconds=12.0, pause=0.8, load=60.0

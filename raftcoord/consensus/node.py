@@ -126,8 +126,8 @@ class Node:
         self._periods = _PROBE_PERIODS
         self._bulk_progress: int | None = None
         self._bulk_periods = 0
+        self._suspended_periods = 0
         self._syncs = Timing()
-        self._drained: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._periodic_timer: asyncio.TimerHandle | None = None
@@ -217,9 +217,12 @@ class Node:
                 timer.cancel()
         if self._raft is not None:
             self._net.close()
-            if self._syncing and not self.core.journal_hang:
-                self._drained = self._loop.create_future()
-                await asyncio.wait([self._drained], timeout=HANG)
+            if not (self._syncing and self.core.journal_hang):
+                # This job follows the running sync. An operator who has just put a copy in the
+                # folder's place is likely to restart the node before `Repair` has noticed.
+                ended = self._loop.create_future()
+                self._environment.run(self._journal.guard_copy(), lambda *_: ended.set_result(None))
+                await asyncio.wait([ended], timeout=HANG)
 
     # Public interface.
 
@@ -489,8 +492,6 @@ class Node:
             self.raft.slowness.took("sync", self._sync_began, now)
         raft = self._raft
         if self._stopped or raft is None:
-            if self._drained is not None:
-                self._drained.set_result(None)
             return
         each = seconds / self._journal.syncs_of_job()
         before = self._last_sync_seconds
@@ -558,10 +559,15 @@ class Node:
             self.core.sync_seconds = max(self.core.sync_seconds, each)
         self._periods += 1
         waited = self._periods * PERIOD
-        if not self._syncing and waited >= PROBE:
-            self._run_job(self.core.log.probe())
-        elif self._syncing:
+        is_suspended = self.core.log.is_suspended
+        self._suspended_periods = self._suspended_periods + 1 if is_suspended else 0
+        if self._syncing:
             self.core.journal_hang = self._hang(waited, before=self.core.journal_hang)
+        elif is_suspended:  # the other members and the clients must do without this journal, too
+            waited = self._suspended_periods * PERIOD
+            self.core.journal_hang = self._hang(waited, before=self.core.journal_hang)
+        elif waited >= PROBE:
+            self._run_job(self.core.log.probe())
 
     def _check_bulk_lane(self) -> None:
         """Detect a read or an allocation that hangs, although writes to the journal may not.

@@ -3,6 +3,7 @@
 import os
 import shutil
 import signal
+import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -14,6 +15,8 @@ import pytest
 from cluster.harness.waiting import wait_for
 from raftcoord.client import Client
 from raftcoord.consensus.environment import RealDisk
+from raftcoord.consensus.storage.segments import Watermark
+from raftcoord.consensus.storage.snapshots import Snapshots
 from raftcoord.errors import RaftcoordError
 from tests.cluster.own_nodes import NAMES, OwnNodes
 
@@ -64,40 +67,125 @@ def restart_keeps(nodes: OwnNodes, written: list[int]) -> None:
         assert int(client.keys.get("last")) >= written[-1]
 
 
+def has_healed(nodes: OwnNodes, name: str) -> bool:
+    assert nodes.running[name].alive, nodes.running[name].log.read_text()
+    status = nodes.status(name)
+    return status["counters"]["damaged_files"] > 0 and not status["damaged"]
+
+
 @pytest.mark.parametrize("folder", ["", "journal"])
 def test_busy_nodes_heal_their_deleted_folders(nodes: OwnNodes, folder: str) -> None:
     nodes.begin(*NAMES)
-
-    def has_healed(name: str) -> bool:
-        assert nodes.running[name].alive, nodes.running[name].log.read_text()
-        status = nodes.status(name)
-        return status["counters"]["damaged_files"] > 0 and not status["damaged"]
-
     with load(nodes) as written:
         for name in NAMES:
             # The node may add a file meanwhile, so that the folder itself stays.
             shutil.rmtree(nodes.folder / f"data-{name}" / folder, ignore_errors=True)
         before = len(written)
-        wait_for(lambda: all(map(has_healed, NAMES)) and len(written) > before + 60, "the repairs")
+        wait_for(lambda: all(has_healed(nodes, name) for name in NAMES), "the repairs")
+        wait_for(lambda: len(written) > before + 60, "further writes")
     assert nodes.command("cluster", "can-stop", "--wait", "20s").exit_code == 0
     assert not any(RealDisk().lock(f"{nodes.folder}/data-{name}/lock") for name in NAMES)
     restart_keeps(nodes, written)
 
 
+@contextmanager
+def frozen(nodes: OwnNodes, name: str) -> Iterator[None]:
+    """Keep a node from seeing the steps in between."""
+    os.kill(nodes.running[name].pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(nodes.running[name].pid, signal.SIGCONT)
+
+
 @pytest.mark.parametrize("leaves_mount_point", [False, True])
-def test_busy_node_exits_rather_than_continue_without_its_moved_folder(
-    nodes: OwnNodes, leaves_mount_point: bool
-) -> None:
+def test_busy_node_waits_for_its_moved_folder(nodes: OwnNodes, leaves_mount_point: bool) -> None:
     nodes.begin("n1")
     journal, elsewhere = nodes.folder / "data-n1/journal", nodes.folder / "elsewhere"
     with load(nodes) as written:
         journal.rename(elsewhere)
         if leaves_mount_point:
             journal.mkdir()
-        assert "moved or unmounted" in nodes.running["n1"].ended()[1]
-    del nodes.running["n1"]
-    elsewhere.rename(journal)  # fails if the node has written beneath the mount point
+        log = nodes.running["n1"].log
+        wait_for(lambda: "moved or unmounted" in log.read_text(), "the remedy")
+        if not leaves_mount_point:
+            wait_for(lambda: not nodes.status("n1")["ready"], "the node to turn unready")
+        before = len(written)
+        elsewhere.rename(journal)  # fails if the node has written beneath the mount point
+        wait_for(lambda: len(written) > before + 30, "further writes")
     restart_keeps(nodes, written)
+
+
+def test_busy_nodes_continue_in_copies_on_another_disk(nodes: OwnNodes) -> None:
+    """As after `mv data /big/ && ln -s /big/data data`."""
+    if not os.access("/dev/shm", os.W_OK):
+        pytest.skip("no tmpfs can be mounted")
+    nodes.begin(*NAMES)
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as big:
+        with load(nodes) as written:
+            for name in NAMES:
+                data = nodes.folder / f"data-{name}"
+                with frozen(nodes, name):
+                    data.symlink_to(shutil.move(data, big))
+            before = len(written)
+            wait_for(lambda: all(has_healed(nodes, name) for name in NAMES), "the repairs")
+            wait_for(lambda: len(written) > before + 60, "further writes")
+        restart_keeps(nodes, written)
+        nodes.close()
+
+
+def test_node_that_stops_before_it_notices_a_stale_copy_does_not_start_on_it(
+    nodes: OwnNodes,
+) -> None:
+    nodes.begin("n1")
+    data, copy, away = (nodes.folder / name for name in ("data-n1", "copy", "away"))
+    shutil.copytree(data, copy)
+    with client_of(nodes) as client:
+        client.keys.put("last", "1")
+    with frozen(nodes, "n1"):
+        data.rename(away)
+        copy.rename(data)
+        nodes.running["n1"].signal(signal.SIGTERM)
+    assert nodes.running["n1"].ended()[0] == 0
+    nodes.start("n1")
+    status, output = nodes.running.pop("n1").ended()
+    assert (status, "If the original folder exists, put it back" in output) == (65, True), output
+    shutil.copytree(away, data, dirs_exist_ok=True)
+    restart_keeps(nodes, [1])
+
+
+def test_emptied_node_that_stops_during_its_repair_rejoins(nodes: OwnNodes) -> None:
+    nodes.begin(*NAMES)
+    data = nodes.folder / "data-n3"
+    nodes.stop("n3")
+    shutil.rmtree(data)
+    half_repair(data)
+    nodes.start("n3", flags=("--init",))
+    assert nodes.running.pop("n3").ended()[0] == 66, "it would vote again under its old identity"
+    nodes.start("n3", flags=("--auto",))
+    nodes.ready("n3")
+    assert nodes.command("cluster", "can-stop", "--wait", "20s").exit_code == 0
+
+
+def test_unfinished_repairs_found_no_new_cluster_over_a_snapshot(nodes: OwnNodes) -> None:
+    nodes.configure()
+    for name in NAMES:
+        half_repair(nodes.folder / f"data-{name}")
+    nodes.start(*NAMES, flags=("--auto",))
+    wait_for(lambda: any(not node.alive for node in nodes.running.values()), "a refusal")
+    status, output = next(node for node in nodes.running.values() if not node.alive).ended()
+    assert (status, "its journal is gone" in output) == (66, True), output
+    assert len(list(nodes.folder.glob("data-*/snapshots/*.snap"))) == len(NAMES)
+
+
+def half_repair(data: Path) -> None:
+    """Leave what a node has written just before it replaces its deleted journal."""
+    for folder in ("journal", "snapshots"):
+        (data / folder).mkdir(parents=True)
+    (data / "journal" / Watermark(7, 4_000).name).touch()
+    (data / "journal/journal-00000007.log.tmp").write_bytes(bytes(4_096))
+    (data / "journal/journal-00000009.log").write_bytes(bytes(4_096))
+    (data / "snapshots" / Snapshots.name(50, 1)).touch()
 
 
 def test_can_stop_does_not_count_an_idle_node_whose_folder_is_moved(nodes: OwnNodes) -> None:
@@ -129,14 +217,11 @@ def test_node_notices_a_copy_in_the_place_of_its_folder(nodes: OwnNodes, is_dele
     shutil.copytree(data, copy)
     with client_of(nodes) as client:
         client.keys.put("last", "1")
-    os.kill(nodes.running["n1"].pid, signal.SIGSTOP)  # it must not see the gap
-    try:
+    with frozen(nodes, "n1"):
         data.rename(away)
         copy.rename(data)
         if is_deleted:
             shutil.rmtree(away)
-    finally:
-        os.kill(nodes.running["n1"].pid, signal.SIGCONT)
     # The verification would find the difference too, but only after its pause of a minute.
     wait_for(lambda: nodes.status("n1")["counters"]["damaged_files"], "the damage to be found", 15)
     if not is_deleted:

@@ -24,7 +24,15 @@ def has_slow_clock(world: Any, name: str) -> bool:
 
 
 def is_working(world: Any, name: str) -> bool:
-    """Return whether a member is a reachable voter with a fast disk, which may be full."""
+    """Return whether a member is a reachable voter with its folders and a fast, maybe full disk."""
+    return _is_fast_voter(world, name) and not _has_lost_folder(world.members[name])
+
+
+def _has_lost_folder(member: Any) -> bool:
+    return bool(member.disk.displaced_in == member.disk.life)
+
+
+def _is_fast_voter(world: Any, name: str) -> bool:
     if not is_reachable(world, name):
         return False
     member = world.members[name]
@@ -34,13 +42,18 @@ def is_working(world: Any, name: str) -> bool:
 
 def is_healthy(world: Any) -> bool:
     """Return whether no member, link or disk has an active fault."""
+    return can_repair(world) and not any(map(_has_lost_folder, world.members.values()))
+
+
+def can_repair(world: Any) -> bool:
+    """Return whether no member, link or disk has an active fault, apart from lost folders."""
     net = world.loop.net
     if net._cuts or net._slow or net._narrow or net._damage:
         return False
     for name, member in world.members.items():
         disk = member.disk
         fails = disk.fail_next_sync or disk.failing_reads or disk.fail_next
-        if fails or disk.capacity is not None or not is_working(world, name):
+        if fails or disk.capacity is not None or not _is_fast_voter(world, name):
             return False
         if member.env.hanging and not member.node.core.disk_hangs:
             return False  # its clients wait until it has noticed that, which `FullDisks` judges

@@ -17,7 +17,7 @@ from chaos.simulation.runtime.disk import SimDisk
 from chaos.simulation.runtime.loop import CallbackError, VirtualLoop
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.raft.core import LEADER
-from raftcoord.errors import DataDamaged, NodeTooOld
+from raftcoord.errors import DataDamaged, DataMissing, NodeTooOld
 from raftcoord.server.process import Process
 
 RESTART_DELAY = 1.0
@@ -101,7 +101,7 @@ class Processes:
     async def _open(self, member: Member, process: Process, probe: Probe) -> None:
         try:
             await member.open(process, self.loop, probe)
-        except DataDamaged as refusal:
+        except (DataDamaged, DataMissing) as refusal:
             if not member.damaged:
                 text = f"{member.name} reports corruption that no fault caused: {refusal}"
                 self.fail(Violation("crash", text))

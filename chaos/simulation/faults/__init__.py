@@ -10,6 +10,7 @@ from chaos.simulation.faults import (
     clocks,
     corruption,
     disks,
+    folders,
     garbage,
     intruders,
     journal_tail,
@@ -38,6 +39,7 @@ CLUSTER_FAULTS: dict[str, Fault] = {
     **backups.FAULTS,
     **stalls.FAULTS,
     **other_cluster.FAULTS,
+    **folders.FAULTS,
 }
 """The faults that `mixed` draws from. Reordering them changes the schedule of every seed."""
 FAULTS = CLUSTER_FAULTS | clients.FAULTS

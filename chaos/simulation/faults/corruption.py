@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from chaos.simulation.cluster.health import is_healthy
+from chaos.simulation.cluster.health import can_repair
 from chaos.simulation.cluster.probe import wrap
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.data_loss import may_lose, restart_damaged
@@ -89,7 +89,7 @@ def _flip(ctx: FaultContext, ranges_of: Callable[[SimDisk], list[ByteRange]]) ->
 def flip_running(ctx: FaultContext) -> bool:
     """Flip a bit in the journal or snapshot of a running member, which must replace the file."""
     name, rng = ctx.running(), ctx.rng
-    if name is None or (node := _intact_node(ctx, name)) is None:
+    if name is None or (node := intact_node(ctx, name)) is None:
         return False
     kind = rng.choice((Kind.ENTRY, Kind.ENTRY, Kind.VOTE, Kind.HEADER))
     ranges = record_ranges(ctx.world.hosts[name].disk, kind)
@@ -107,7 +107,7 @@ def flip_needed_snapshot(ctx: FaultContext) -> bool:
     """Flip a bit in the leader's snapshot when a returning follower needs it."""
     world, leader = ctx.world, ctx.world.leader()
     followers = [name for name in sorted(world.alive()) if name != leader]
-    if leader is None or len(followers) < 2 or (node := _intact_node(ctx, leader)) is None:
+    if leader is None or len(followers) < 2 or (node := intact_node(ctx, leader)) is None:
         return False
     follower = ctx.rng.choice(followers)
     last = node.core.log.last_index
@@ -117,7 +117,7 @@ def flip_needed_snapshot(ctx: FaultContext) -> bool:
     until = world.loop.time() + away
 
     def flip_once_needed() -> None:
-        if _intact_node(ctx, leader) is not node or world.loop.time() >= until:
+        if intact_node(ctx, leader) is not node or world.loop.time() >= until:
             return
         log = node.core.log
         if log.snapshot is not None and log.first_index > last + 1:
@@ -133,11 +133,19 @@ def flip_needed_snapshot(ctx: FaultContext) -> bool:
     return True
 
 
-def _intact_node(ctx: FaultContext, name: str) -> Node | None:
+def intact_node(ctx: FaultContext, name: str) -> Node | None:
     """Return the member's node if it runs, and the cluster could do without its data."""
     world = ctx.world
     is_eligible = name in world.alive() and not world.hosts[name].damaged and may_lose(world, name)
     return world.hosts[name].node if is_eligible else None
+
+
+def is_calm(ctx: FaultContext, name: str) -> bool:
+    """Return whether no other fault can delay a repair on this member."""
+    env = ctx.world.hosts[name].env
+    assert env is not None
+    is_delayed = env.is_stalled or env.forks_wait or env.rate < 0.9
+    return can_repair(ctx.world) and not is_delayed
 
 
 def _verify_often(node: Node) -> None:
@@ -179,7 +187,7 @@ class _Damage:
         if self._follower is not None and not self._is_needed_by(self._follower):
             self._follower, self._calm_since = None, world.loop.time()
             _verify_often(self._node)
-        if not self._is_calm():
+        if not is_calm(ctx, name):
             self._calm_since = world.loop.time()
         elif world.loop.time() - self._calm_since > REPAIR_TIME:
             if self._follower is not None:
@@ -194,12 +202,6 @@ class _Damage:
             return False
         node = world.hosts[follower].node
         return node is None or node.core.log.last_index < self._node.core.log.first_index
-
-    def _is_calm(self) -> bool:
-        env = self._member.env
-        assert env is not None
-        is_delayed = env.is_stalled or env.forks_wait or env.rate < 0.9
-        return is_healthy(self._ctx.world) and not is_delayed
 
     def _is_replaced(self) -> bool:
         """Return whether a restart would no longer read the file. A snapshot's removal may fail."""

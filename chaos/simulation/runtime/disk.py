@@ -12,7 +12,8 @@
 
 import errno
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from random import Random
 from typing import Literal
 
@@ -54,6 +55,19 @@ def kill_at(number: int, moment: Moment) -> Hook:
 
 _FolderChange = Callable[[dict[str, "Inode | None"]], None]
 """A change to the name table, which maps a path to its inode, or to None for a directory."""
+
+
+@dataclass
+class Tree:
+    """A folder with all that it contains, while no path of the disk leads to it.
+
+    Args:
+        names: its part of the name table.
+        folders: the numbers that identify its folders, by path.
+    """
+
+    names: dict[str, Inode | None]
+    folders: dict[str, int]
 
 
 class SimFile:
@@ -163,6 +177,8 @@ class SimDisk:
             "sync_dir", "create", "rename", "remove" and the others have no effect.
         failing_reads: number of upcoming reads that raise EIO.
         life: number of crashes so far.
+        displaced_in: the `life` of a process that has lost a folder and not recovered; a fault
+            sets this for the judges.
     """
 
     def __init__(self) -> None:
@@ -175,12 +191,16 @@ class SimDisk:
         self.fail_next: str | None = None
         self.failing_reads = 0
         self.life = 0
+        self.displaced_in: int | None = None
         self._dead = False
         self._names: dict[str, Inode | None] = {}
         self._durable_names: dict[str, Inode | None] = {}
         self._unsynced: dict[str, list[_FolderChange]] = {}
         self._locks: set[str] = set()
         self._hiding_damage: list[Inode] = []
+        self._folders: dict[str, int] = {}
+        self._deleted_folders: set[int] = set()
+        self._last_folder = 0
 
     # Fault injection and inspection.
 
@@ -225,6 +245,39 @@ class SimDisk:
         for image in (inode.durable,) if hidden else (inode.cached, inode.durable):
             if offset < image.size:
                 image.put(offset, bytes([image.read(offset, 1)[0] ^ 1 << bit]))
+
+    def copy(self, folder: str) -> Tree:
+        """Return a durable copy of a folder, as a reader sees it."""
+        names: dict[str, Inode | None] = {}
+        for path in _below(folder, self._names):
+            names[path] = None
+            if (original := self._names[path]) is not None:
+                names[path] = inode = Inode()
+                inode.cached = original.cached.copy()
+                inode.durable = original.cached.copy()
+        return Tree(names, folders={})
+
+    def take(self, folder: str) -> Tree:
+        """Move a folder out of the paths' reach, durably. Its open files go on working."""
+        names = {path: self._names.pop(path) for path in _below(folder, self._names)}
+        for path in _below(folder, self._durable_names):
+            del self._durable_names[path]
+        for path in _below(folder, self._unsynced):
+            del self._unsynced[path]
+        return Tree(names, {it: self._folders.pop(it) for it in _below(folder, self._folders)})
+
+    def delete(self, folder: str) -> Tree:
+        """Delete a folder durably. Return what it contained."""
+        tree = self.take(folder)
+        self._deleted_folders.update(tree.folders.values())
+        return tree
+
+    def put(self, tree: Tree) -> None:
+        """Put a folder durably in its former place, which must be free."""
+        self._names |= tree.names
+        self._durable_names |= tree.names
+        self._folders |= tree.folders
+        self._deleted_folders.difference_update(tree.folders.values())
 
     def content(self, path: str) -> bytes:
         """Return the file's content as a reader would see it."""
@@ -336,10 +389,16 @@ class SimDisk:
         return path in self._names or _is_root(path)
 
     def inode(self, path: str) -> environment.Inode:
-        return environment.Inode(0, 0)  # nothing is unmounted, and no folder is moved
+        if not self.exists(path):
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+        if path not in self._folders:
+            self._last_folder += 1
+            self._folders[path] = self._last_folder
+        return environment.Inode(0, self._folders[path])
 
     def follow(self, path: str) -> Callable[[], environment.Inode]:
-        return lambda: self.inode(path)._replace(is_deleted=not self.exists(path))
+        inode = self.inode(path)
+        return lambda: inode._replace(is_deleted=inode.number in self._deleted_folders)
 
     def free(self, path: str) -> int:
         return UNLIMITED if self.capacity is None else max(self.capacity - self.used(), 0)
@@ -388,6 +447,11 @@ class SimDisk:
 
 def _folder(path: str) -> str:
     return os.path.dirname(path) or "."
+
+
+def _below(folder: str, paths: Iterable[str]) -> list[str]:
+    """Return the folder's own path, and those in it."""
+    return [path for path in paths if f"{path}/".startswith(f"{folder}/")]
 
 
 def _is_root(path: str) -> bool:

@@ -16,6 +16,7 @@ from raftcoord.consensus.storage.folders import make_folder
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.opening import create_first_file
 from raftcoord.consensus.storage.records import Entry
+from raftcoord.consensus.storage.recovery import is_unfinished_repair, numbered_files
 from raftcoord.consensus.storage.segments import Owner
 from raftcoord.consensus.transport.peers import PeerAddress
 from raftcoord.consensus.transport.tls import Contexts
@@ -35,7 +36,8 @@ def lock_folder(settings: NodeSettings, environment: Environment) -> None:
 
 def has_journal(settings: NodeSettings, environment: Environment) -> bool:
     """Return whether the data folder contains a journal, even a damaged one."""
-    return Journal.exists(environment, _journal_path(settings))
+    path = _journal_path(settings)
+    return Journal.exists(environment, path) and not is_unfinished_repair(environment.disk, path)
 
 
 def rejoin_advice(node: str) -> str:
@@ -58,13 +60,21 @@ def _require_data(settings: NodeSettings, environment: Environment) -> None:
             f" {rejoin_advice(settings.id)}",
             path=settings.data,
         )
-    if settings.start != "join" and environment.disk.exists(f"{settings.data}/snapshots"):
+    if is_unfinished_repair(environment.disk, _journal_path(settings)):
+        # The node was emptied while it ran. "init" would reuse the identity that has voted.
+        if settings.start == "init":
+            raise _journal_is_gone(settings)
+    elif settings.start != "join" and environment.disk.exists(_snapshots_path(settings)):
         # The snapshot folder is created after the journal, so a journal once existed.
-        raise DataMissing(
-            f"{settings.data} had data, and its journal is gone: put it back if you can."
-            f" {rejoin_advice(settings.id)}",
-            path=settings.data,
-        )
+        raise _journal_is_gone(settings)
+
+
+def _journal_is_gone(settings: NodeSettings) -> DataMissing:
+    return DataMissing(
+        f"{settings.data} had data, and its journal is gone: put it back if you can."
+        f" {rejoin_advice(settings.id)}",
+        path=settings.data,
+    )
 
 
 def open_journal(settings: NodeSettings, environment: Environment) -> Journal:
@@ -95,12 +105,22 @@ def open_journal(settings: NodeSettings, environment: Environment) -> Journal:
 def create_journal(
     settings: NodeSettings, environment: Environment, incarnation: int, first: Configuration | None
 ) -> None:
-    """Write a journal that starts with the configuration `first`; None for a joining node."""
+    """Write a journal that starts with the configuration `first`; None for a joining node.
+
+    Raises DataMissing instead of founding a cluster beside a snapshot, which may be the only copy
+    of an earlier cluster's state.
+    """
+    disk, snapshots = environment.disk, _snapshots_path(settings)
     base: list[Entry] = [(NO_OP, 0, 0)]
     if first is not None:
+        if disk.exists(snapshots) and any(it.endswith(".snap") for it in disk.list(snapshots)):
+            raise _journal_is_gone(settings)
         base.append((stamp(CONFIGURATION, 0, encode_configuration(first)), 1, 0))
     owner, path = Owner(settings.cluster, settings.id, incarnation), _journal_path(settings)
-    create_first_file(environment.disk, path, owner, base, base[-1][1], settings.segment_bytes)
+    # A higher number supersedes the files of an unfinished repair.
+    leftovers = numbered_files(disk.list(path)) if Journal.exists(environment, path) else {}
+    number = max(leftovers.values(), default=0) + 1
+    create_first_file(disk, path, owner, base, base[-1][1], settings.segment_bytes, number=number)
 
 
 def new_incarnation(environment: Environment) -> int:
@@ -133,6 +153,10 @@ def founding_path(settings: NodeSettings) -> str:
 
 def _journal_path(settings: NodeSettings) -> str:
     return f"{settings.data}/journal"
+
+
+def _snapshots_path(settings: NodeSettings) -> str:
+    return f"{settings.data}/snapshots"
 
 
 def peer_transport(

@@ -36,7 +36,7 @@ class StoppedNodeData:
         commit: highest index known to be committed.
         last: index of the last log entry.
         term: term of the last log entry.
-        cut: whether the end of the log was damaged, so that entries may be missing.
+        cut: whether entries may be missing: the log's end was damaged, or this is a stale copy.
     """
 
     def __init__(self, environment: Environment, settings: NodeSettings) -> None:
@@ -78,7 +78,7 @@ class StoppedNodeData:
         member = self.members.members.get(settings.id)
         mine = found.header.incarnation
         self.votes = member is not None and member.voter and member.incarnation == mine
-        self.cut = found.cut == "damaged" or contents.tail_cut
+        self.cut = found.cut == "damaged" or contents.tail_cut or found.is_stale
 
     def _follows(self, index: int) -> bool:
         """Return whether the log starts right after the snapshot, as `Journal.open` checks."""

@@ -1,18 +1,22 @@
 """Replacement of a running node's damaged files from memory, which holds its whole state.
 
-1. Create the deleted folders again. A moved or unmounted one stays damage.
-2. If a journal file is damaged, allocate its replacement. A full disk fails here, and does no harm.
-3. Write a snapshot, unless an intact one has all applied entries.
-4. Wait for the journal's spare file. The replacement takes its number.
-5. Write the term, the vote, that snapshot's marker and all later entries to the replacement.
+1. If a file is missing, or the journal's path leads to another folder, suspend the journal. The
+   node then acknowledges nothing that a restart would not find, as if its disk hung.
+2. Put a watermark beside any journal at that path, so that a restart rejects a stale copy.
+3. Create or adopt the deleted folders. A folder that exists elsewhere has to come back.
+4. If a journal file is damaged, allocate its replacement. A full disk fails here, and does no harm.
+5. Write a snapshot, unless an intact one has all applied entries.
+6. Wait for the journal's spare file. The replacement takes its number.
+7. Write the term, the vote, that snapshot's marker and all later entries to the replacement. Its
+   sync ends the suspension.
 
 The journal and the snapshotter delete the old files once the new ones are durable. A failed attempt
 is repeated for as long as a restart would read a damaged file.
 
 `storage.verification` finds the damage. It reads 1.25 MiB/s, on Linux past the page cache, and
 pauses for a minute between passes. A leader checks its snapshot at once if a follower rejects it.
-A node must not pass for intact for that long after its folder was deleted, so it also looks for its
-folders every second.
+A node must not acknowledge into lost files for that long, so it also looks for its folders every
+second.
 """
 
 import logging
@@ -48,9 +52,6 @@ class Repair:
         self.last_replaced: str | None = None
         self.verifier = Verifier(core.environment, self._presumed_intact, self._found)
         core.log.folders.add(core.snapshots.folder)
-        self._is_displaced = False
-        """Whether the journal's folder has left its place since the journal was last replaced. The
-        names may then lead to a copy, which lacks all that the node has written since."""
         self._is_looking = False
         self._look_at = core.now() + LOOK_INTERVAL
         self._is_attempting = False
@@ -66,35 +67,50 @@ class Repair:
         self.verifier.advance()
 
     def _look(self) -> None:
-        """Restore the folders and look for deleted files in the bulk lane, and then repair."""
-        core, needed = self._core, self._needed()
+        """Look for lost folders and files in the bulk lane, restore the folders, and repair."""
+        core, log, needed = self._core, self._core.log, self._needed()
         # A deleted folder takes the journal's files from the oldest on, and a deleted spare file
         # becomes the newest. Looking for those in between would only occupy the lane.
-        between = {file.path for file in core.log.stored_files()[1:-1]}
+        between = {file.path for file in log.stored_files()[1:-1]}
+        # Only during a suspension does the watermark cover all that this node has acknowledged.
+        was_suspended = log.is_suspended
+        watermark = log.watermark
+        displaced: list[str] = []
         missing: list[str] = []
-        is_displaced = False
 
         def look() -> None:
-            nonlocal is_displaced
-            try:
-                core.log.folders.restore(core.log.folder, core.snapshots.folder)
-            finally:
-                is_displaced = core.log.folders.was_displaced(core.log.folder)
-                exists = core.environment.disk.exists
-                missing.extend(path for path in needed if path not in between and not exists(path))
+            displaced.extend(log.folders.displaced())
+            exists = core.environment.disk.exists
+            missing.extend(path for path in needed if path not in between and not exists(path))
+            if was_suspended:
+                log.folders.guard(watermark)
+            if was_suspended or log.folder not in displaced:
+                log.folders.restore(displaced, watermark)
 
         def done(_: None, error: BaseException | None) -> None:
-            self._is_looking, self._look_at = False, core.now() + LOOK_INTERVAL
-            self._is_displaced |= is_displaced
+            self._is_looking = False
+            self._look_at = core.now() + LOOK_INTERVAL
             with core.stop_on_error():
+                if log.folder in displaced:
+                    self._suspend()  # even if all names exist, they may belong to a stale copy
                 self._update_damage(needed, missing)
                 if error is not None:
                     self._log_failure(str(error))
+                elif log.is_suspended and not was_suspended:
+                    self._look()
                 elif self._is_attempt_due():
                     self._attempt()
 
         self._is_looking = True
         core.environment.run(look, done, lane="bulk")
+
+    def _suspend(self) -> None:
+        core = self._core
+        if not core.log.is_suspended:
+            text = "%s: a restart would not find this node's files, so it acknowledges no writes"
+            _log.error(text, core.me)
+            core.log.suspend()
+            core.required_sync = core.log.position
 
     def _update_damage(self, needed: Collection[str], missing: list[str]) -> None:
         """Record the result of a look, which began when the files in `needed` were needed.
@@ -102,12 +118,12 @@ class Repair:
         Compaction can drop a deleted file whose successor is deleted too. So damage ends only here,
         once the look has seen the successor.
         """
+        log = self._core.log
         for path in missing:
             if path in self._presumed_intact():
                 self._found(path, MISSING)
-        for file in self._core.log.stored_files() if self._is_displaced else ():
-            if file.path not in self.damaged:
-                self._found(file.path, "its folder was deleted, moved or exchanged")
+        if log.is_suspended and (last := log.stored_files()[-1].path) not in self.damaged:
+            self._found(last, "its folder or another file was deleted, moved or replaced")
         if any(path not in self.damaged for path in missing):
             return  # compaction has dropped it during the look
         for path in [path for path in self.damaged if path not in {*needed, *self._needed()}]:
@@ -140,6 +156,8 @@ class Repair:
         _log.error(text, core.me, path, problem)
         self.damaged.append(path)
         core.counters["damaged_files"] += 1
+        if problem == MISSING:
+            self._suspend()
         marker = core.log.snapshot
         if marker is not None and path == core.snapshots.path(marker):
             self._snapshotter.damaged = marker
@@ -152,6 +170,7 @@ class Repair:
         elif core.log.full:
             self._end_attempt("the disk is full")
         else:
+            core.log.retry_allocation()  # the spare file may have waited for its folder
             core.log.allocate_replacement(self._allocated)
 
     def _allocated(self, replacement: Any, error: BaseException | None) -> None:
@@ -168,10 +187,11 @@ class Repair:
         """Replace the journal. If the snapshot has failed, more entries go into the new file."""
         core = self._core
         with core.stop_on_error():
-            failure = core.log.replace_files(replacement)
-            if failure is None:
-                self._is_displaced = False
-            self._end_attempt(failure)
+            lacks_snapshot = core.log.snapshot and core.log.snapshot == self._snapshotter.damaged
+            if core.log.is_suspended and lacks_snapshot:
+                self._end_attempt(core.log.discard(replacement, "no snapshot was written"))
+            else:
+                self._end_attempt(core.log.replace_files(replacement))
             core.host.wake()
 
     def _end_attempt(self, failure: str | None = None) -> None:

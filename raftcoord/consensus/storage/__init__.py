@@ -4,5 +4,5 @@
   state in memory, `writer` and `preallocation` the write path, `recovery` and `opening` the start.
 - `snapshots` manages the snapshot folder, and `snapshot_file` defines the format.
 - `verification` finds damage while the node runs, and `replacement` writes the journal anew.
-- `folders` creates folders durably.
+- `folders` creates folders durably, and notices when a running node's are deleted or replaced.
 """

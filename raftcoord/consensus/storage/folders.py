@@ -4,6 +4,8 @@ import errno
 import os
 
 from raftcoord.consensus.environment import Disk
+from raftcoord.consensus.storage import segments
+from raftcoord.consensus.storage.segments import Watermark
 
 _CANNOT_SYNC = (errno.EACCES, errno.EINVAL, errno.EROFS)
 """Errors for a parent that this process could not have changed: unreadable, or read-only."""
@@ -37,80 +39,98 @@ def _holds_only(disk: Disk, folder: str, child: str) -> bool:
 
 
 class DataFolders:
-    """The folders of a running node.
+    """The folders of a running node, which an operator can delete, move, replace or mount over.
 
-    A moved folder or an unmounted volume looks like a deleted folder. If the node continued in a
-    new one, and the old one came back, it would restart without its latest votes and entries. So
-    the node keeps its folders open, and replaces only one that is really deleted.
+    The node keeps its folders open, so it can tell whether one still exists elsewhere. If it does,
+    the node waits for its return: two folders that each have a part of the votes and entries could
+    not be told apart. If it is deleted, the node adopts whatever its path leads to, even a copy.
 
-    After the start, only the bulk lane calls the methods.
+    After the start, these methods block, and only the disk's lanes call them.
 
     Args:
         journal: the journal's folder, which is in the data folder.
 
     Attributes:
-        restorations: how often a deleted folder has been created again.
+        restorations: how often a deleted folder has been created again or adopted.
     """
 
     def __init__(self, disk: Disk, journal: str) -> None:
         self.restorations = 0
         self._disk = disk
+        self._journal = journal
         self._data = os.path.dirname(journal) or "."
         self._lock = f"{self._data}/lock"
         self._folders = {path: disk.follow(path) for path in (self._data, journal)}
-        self._displaced: set[str] = set()
-        self._locked = disk.inode(self._lock) if disk.exists(self._lock) else None
+        self._locked = {disk.inode(self._lock)} if disk.exists(self._lock) else set()
 
     def add(self, folder: str) -> None:
-        """Follow another folder in the data folder. Blocks."""
+        """Follow another folder in the data folder."""
         self._folders[folder] = self._disk.follow(folder)
 
     def is_in_place(self, path: str) -> bool:
-        """Return whether the path still leads to the folder that the node uses. Blocks."""
+        """Return whether the path still leads to the folder that the node uses."""
         try:
             return self._disk.inode(path) == self._folders[path]()
         except (FileNotFoundError, NotADirectoryError):
             return False
 
-    def restore(self, *folders: str) -> None:
-        """Create these folders and the data folder again if deleted, and lock that again. Blocks.
+    def displaced(self) -> list[str]:
+        """Return the paths that no longer lead to their folders, the data folder's first."""
+        return [path for path in self._folders if not self.is_in_place(path)]
 
-        Raises OSError if a folder is elsewhere, or if another process has the lock.
+    def guard(self, watermark: Watermark) -> None:
+        """Keep a restart from accepting a journal at this node's path that ends too early.
+
+        Raises OSError, also if another process uses that journal.
         """
-        gone = [path for path in (self._data, *folders) if not self.is_in_place(path)]
-        self._displaced.update(gone)
-        for path in gone:
-            self._require_deleted(path)
-        if self._data in gone:
-            self._create(gone.pop(0))
+        if segments.has_journal(self._disk, self._journal):
+            self._lock_again()
+            self._store(watermark)
+
+    def restore(self, displaced: list[str], watermark: Watermark) -> None:
+        """Create or adopt the displaced folders, and lock the data folder again.
+
+        Args:
+            watermark: goes into a new journal folder, where it shows that a repair has begun.
+
+        Raises:
+            OSError: a folder is elsewhere, the data folder's parent is missing, or another process
+                has the lock.
+        """
+        for path in displaced:
+            if not self._folders[path]().is_deleted:
+                raise OSError(
+                    f"{path} was moved or unmounted, or another folder hides it: make this path"
+                    " lead to the original folder again, not to a copy"
+                )
+        if self._data in displaced:
+            # A user who deletes the parent may want to be rid of the whole cluster.
+            parent = os.path.dirname(self._data) or "."
+            if not self._disk.exists(parent):
+                raise OSError(f"{parent} was deleted: create it again to keep this node's data")
+            self._adopt(self._data)
         self._lock_again()
-        for path in gone:
-            self._create(path)
+        for path in displaced:
+            if path != self._data:
+                self._adopt(path)
+            if path == self._journal:
+                self._store(watermark)
 
-    def was_displaced(self, path: str) -> bool:
-        """Return whether `restore` has found the folder out of place since the last call."""
-        found = path in self._displaced
-        self._displaced.discard(path)
-        return found
-
-    def _require_deleted(self, path: str) -> None:
-        """Raise OSError unless the folder is deleted, and a new one gets the same file system."""
-        old, nearest = self._folders[path](), path
-        while not self._disk.exists(nearest):
-            nearest = os.path.dirname(nearest) or "."
-        if not old.is_deleted or self._disk.inode(nearest).device != old.device:
-            remedy = "put it back itself, not a copy, or else replace this node's data"
-            raise OSError(f"{path} was moved or unmounted: {remedy}")
-
-    def _create(self, path: str) -> None:
+    def _adopt(self, path: str) -> None:
         self.restorations += 1
         make_folder(self._disk, path)
         self.add(path)
 
+    def _store(self, watermark: Watermark) -> None:
+        path = f"{self._journal}/{watermark.name}"
+        if not self._disk.exists(path):
+            self._disk.open(path, create=True).close()
+            self._disk.sync_dir(self._journal)
+
     def _lock_again(self) -> None:
         disk, path = self._disk, self._lock
-        if self._locked is None or (disk.exists(path) and disk.inode(path) == self._locked):
+        if not self._locked or (disk.exists(path) and disk.inode(path) in self._locked):
             return
         if not disk.lock(path):
             raise OSError(f"another process has locked {self._data}")
-        self._locked = disk.inode(path)
+        self._locked.add(disk.inode(path))

@@ -25,7 +25,7 @@ from raftcoord.consensus.storage import opening, records, segments
 from raftcoord.consensus.storage.folders import DataFolders
 from raftcoord.consensus.storage.preallocation import Preallocator, prepare
 from raftcoord.consensus.storage.records import Entry, Kind, SnapshotMarker
-from raftcoord.consensus.storage.recovery import recover
+from raftcoord.consensus.storage.recovery import damaged, recover
 from raftcoord.consensus.storage.replacement import Replacement, written_size
 from raftcoord.consensus.storage.segments import Header, Owner
 from raftcoord.consensus.storage.writer import JournalWriter
@@ -101,10 +101,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
     @staticmethod
     def exists(environment: Environment, path: str) -> bool:
         """Return whether the folder contains a journal, even a damaged one."""
-        disk = environment.disk
-        return disk.exists(path) and any(
-            segments.number_of(name) is not None for name in disk.list(path)
-        )
+        return segments.has_journal(environment.disk, path)
 
     @classmethod
     def create(
@@ -163,12 +160,19 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
 
         Raises:
             DataMissing: there is no journal.
-            DataDamaged: synced data is invalid. The error has the fields `file` and `offset`.
+            DataDamaged: synced data is invalid, or the journal is a stale copy. The error has the
+                fields `file` and `offset`.
             UnknownFormat: a newer version wrote the journal.
             ConfigInvalid: the journal belongs to another node or cluster.
             OSError: the disk is full or has failed.
         """
         found = recover(environment.disk, path, cluster, node)
+        if found.is_stale:
+            problem = (
+                "the journal ends here, but the node had acknowledged more when it found its files"
+                " deleted or replaced. If the original folder exists, put it back"
+            )
+            raise damaged(f"{path}/{segments.name(found.number)}", found.end, problem)
         segment = opening.reopen(environment.disk, path, found, segment_bytes)
         preallocator = Preallocator(environment, path, segment_bytes, found.highest + 1)
         marker = found.contents.snapshot
@@ -340,6 +344,16 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
 
         self._environment.run(allocate, done, lane="bulk")
 
+    def guard_copy(self) -> Callable[[], None]:
+        """Return a job that keeps a restart from accepting a stale copy in the folder's place."""
+        folders, watermark = self.folders, self.watermark
+
+        def guard() -> None:
+            if self.is_suspended or not folders.is_in_place(self.folder):
+                folders.guard(watermark)
+
+        return guard
+
     def after_allocation(self, callback: Callable[[], None]) -> None:
         """Call `callback` once the spare file exists or the disk is full, before anyone appends."""
         self._preallocator.when_idle(callback)
@@ -365,11 +379,11 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         needed = end + self._reserved + records.SYNCED_SIZE
         if needed > replacement.size:
             self._replacement_bytes = 2 * needed
-            return self._discard(replacement, "it needs a larger file")
+            return self.discard(replacement, "it needs a larger file")
+        if replacement.restorations != self.folders.restorations or self.is_allocating:
+            return self.discard(replacement, "a folder was deleted again")
         if not self._preallocator.free_bytes:
-            return self._discard(replacement, "the disk is full")
-        if replacement.restorations != self.folders.restorations:
-            return self._discard(replacement, "a folder was deleted again")
+            return self.discard(replacement, "the disk is full")
         # The replacement takes the spare file's number and name, even if that has been deleted.
         segment = self._preallocator.next(0)
         assert segment.file is not None
@@ -383,7 +397,7 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         self._replaced_before, self._replacement_bytes = number, 0
         return None
 
-    def _discard(self, replacement: Replacement, reason: str) -> str:
+    def discard(self, replacement: Replacement, reason: str) -> str:
         """Remove an unused replacement in the bulk lane, and return `reason`."""
         discard = partial(replacement.discard, self._environment.disk)
         self._environment.run(discard, lambda *_: None, lane="bulk")

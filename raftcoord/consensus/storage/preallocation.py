@@ -6,17 +6,13 @@ that is not ready wait in memory.
 
 The disk also counts as full if the spare file would take the space of the next snapshot.
 
-If the folder was deleted, the next file goes into a new one, and `raft.repair` replaces the others.
-Until then, a restart rejects the journal, unless that file's header and a snapshot cover all that
-is missing. If the folder was moved or unmounted, the node exits: the old folder has all that the
-node has acknowledged, and can come back.
+While the folder is not in its place, no file is allocated; `raft.repair` restores the folder.
 """
 
 import errno
 import logging
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 
 from raftcoord.consensus.environment import Disk, Environment, File
 from raftcoord.consensus.storage import segments
@@ -25,8 +21,6 @@ from raftcoord.consensus.storage.folders import DataFolders
 _log = logging.getLogger("raftcoord.consensus")
 
 _FULL = (errno.ENOSPC, errno.EDQUOT)
-_ATTEMPTS = 4
-"""Attempts to create a file. A running `rm -r` can spoil one for each folder that it deletes."""
 
 
 class Segment:
@@ -194,17 +188,13 @@ class Preallocator:
 
     def _prepare(self, path: str, file: File | None, size: int) -> File:
         """Create or enlarge a file, but never in a folder that hides the journal's. Blocks."""
-
-        def attempt() -> File:
-            self.folders.restore(self._folder)
-            return prepare(self._environment.disk, self._folder, path, file, size)
-
-        for _ in range(_ATTEMPTS - 1):
-            with suppress(FileNotFoundError):
-                return attempt()
-        return attempt()
+        if not self.folders.is_in_place(self._folder):
+            raise FileNotFoundError(self._folder)
+        return prepare(self._environment.disk, self._folder, path, file, size)
 
     def _failed(self, error: BaseException) -> None:
+        if isinstance(error, FileNotFoundError):
+            return  # `work` is called again periodically
         if not isinstance(error, OSError) or error.errno not in _FULL:
             self._environment.stop(f"a journal file cannot be made: {error}")
         self._set_full(full=True)

@@ -18,7 +18,7 @@ from zlib import crc32
 from raftcoord.consensus.environment import Disk
 from raftcoord.consensus.storage import records, segments
 from raftcoord.consensus.storage.contents import Contents, Inconsistent
-from raftcoord.consensus.storage.segments import Header, Owner
+from raftcoord.consensus.storage.segments import Header, Owner, Watermark
 from raftcoord.consensus.storage.verification import StoredFile
 from raftcoord.errors import ConfigInvalid, DataDamaged, DataMissing
 
@@ -38,6 +38,7 @@ class Recovered:
         leftovers: paths of obsolete files that can be removed.
         highest: highest number of any file.
         files: the valid part of each of the journal's files, by number.
+        is_stale: whether the journal ends before a `Watermark` in its folder.
     """
 
     header: Header
@@ -48,6 +49,7 @@ class Recovered:
     leftovers: list[str]
     highest: int
     files: dict[int, StoredFile]
+    is_stale: bool
 
 
 def recover(disk: Disk, folder: str, cluster: str, node: str) -> Recovered:
@@ -76,6 +78,21 @@ def owner(disk: Disk, folder: str) -> Owner | None:
             if header is not None:
                 return header[0].owner
     return None
+
+
+def is_unfinished_repair(disk: Disk, folder: str) -> bool:
+    """Return whether a node has created this folder again, and ended before it had filled it."""
+    return disk.exists(folder) and bool(_watermarks(disk.list(folder))) and not owner(disk, folder)
+
+
+def numbered_files(names: list[str]) -> dict[str, int]:
+    """Return the number of each journal file, temporary file and watermark, by name."""
+    files = {it: number for it in names if (number := segments.number_of(it.removesuffix(".tmp")))}
+    return files | {it.name: it.number for it in _watermarks(names)}
+
+
+def _watermarks(names: list[str]) -> list[Watermark]:
+    return list(filter(None, map(segments.watermark_of, names)))
 
 
 def damaged(file: str, offset: int, problem: str) -> DataDamaged:
@@ -130,7 +147,7 @@ class _Reader:
         self._check(contents, oldest_header, chain, end)
 
         kept = {segments.name(number) for number in chain}
-        ours = {n: at for n in names if (at := segments.number_of(n.removesuffix(".tmp")))}
+        ours = numbered_files(names)
         return Recovered(
             header=newest_header,
             contents=contents,
@@ -140,6 +157,7 @@ class _Reader:
             leftovers=[f"{self.folder}/{name}" for name in ours if name not in kept],
             highest=max(ours.values()),
             files=self.files,
+            is_stale=any((last, end) < watermark for watermark in _watermarks(names)),
         )
 
     def _path(self, number: int) -> str:

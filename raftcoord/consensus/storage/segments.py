@@ -7,11 +7,12 @@ earlier files can be deleted. It is written only after all earlier files are syn
 
 from dataclasses import dataclass
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 from zlib import crc32
 
 import msgspec
 
+from raftcoord.consensus.environment import Disk
 from raftcoord.consensus.storage import records
 from raftcoord.consensus.storage.contents import Contents
 from raftcoord.consensus.storage.records import Kind, SnapshotMarker
@@ -25,6 +26,7 @@ _MAGIC: Final = b"RCjrnl\x0d\x0a"
 _PREFIX: Final = Struct("<8sII")
 _NAME: Final = "journal-"
 _END: Final = ".log"
+_WATERMARK: Final = ".watermark-"
 _ZEROS: Final = bytes(64 << 10)
 
 
@@ -119,6 +121,36 @@ def number_of(file: str) -> int | None:
     if digits.isdecimal() and digits.isascii() and file == name(int(digits)):
         return int(digits)
     return None
+
+
+class Watermark(NamedTuple):
+    """The file `number` and the offset `end` up to which a running node has synced its journal.
+
+    A node that loses its files stores this in the name of an empty file, which needs no disk space
+    and cannot be torn. A journal beside it that ends earlier is a stale copy. A complete copy
+    reaches the watermark, and so does the file with which the node replaces its journal.
+    """
+
+    number: int
+    end: int
+
+    @property
+    def name(self) -> str:
+        """Name of the watermark's file."""
+        return f"{name(self.number)}{_WATERMARK}{self.end}"
+
+
+def watermark_of(file: str) -> Watermark | None:
+    """Return the watermark in a file's name, or None for any other file."""
+    journal_file, _, end = file.partition(_WATERMARK)
+    number = number_of(journal_file)
+    return Watermark(number, int(end)) if number is not None and end.isdecimal() else None
+
+
+def has_journal(disk: Disk, folder: str) -> bool:
+    """Return whether the folder contains a journal, even a damaged or unfinished one."""
+    files = disk.list(folder) if disk.exists(folder) else []
+    return any(number_of(file) is not None or watermark_of(file) for file in files)
 
 
 def encode_header(header: Header, number: int) -> bytes:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from copy import copy
 from functools import partial
 from itertools import takewhile
+from math import inf
 from operator import attrgetter
 from zlib import crc32
 
@@ -20,6 +21,7 @@ from raftcoord.consensus.storage import records, segments
 from raftcoord.consensus.storage.preallocation import Preallocator, Segment
 from raftcoord.consensus.storage.records import Entry, Kind, SnapshotMarker
 from raftcoord.consensus.storage.recovery import Recovered
+from raftcoord.consensus.storage.segments import Watermark
 from raftcoord.consensus.storage.verification import StoredFile
 
 _FREED_AT_ONCE = 4096
@@ -92,6 +94,8 @@ class JournalWriter:
         self._rolled: list[Segment] = []
         self._batches: list[_Batch] = []
         self._job: list[_Batch] = []
+        self._counts_from: float = 0
+        """Position that a job must reach to advance `synced`; infinite during a suspension."""
         self._reserved = min(_RESERVED, preallocator.segment_bytes // 4)
         self._use(segment, found.end)
 
@@ -112,6 +116,26 @@ class JournalWriter:
         if not self._preallocator.full:
             return False
         return self.first_in_file <= self.last_index or not self._segment.ready
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether nothing becomes durable until the files are replaced; see `suspend`."""
+        return self._counts_from == inf
+
+    def suspend(self) -> None:
+        """Stop writing, because a restart would not find the files. A replacement ends this.
+
+        The running job no longer counts, and the earlier records are no longer safe either. So
+        `position` grows, and `synced` reaches it only with the replacement.
+        """
+        self.position += 1
+        self._counts_from = inf
+
+    @property
+    def watermark(self) -> Watermark:
+        """The end of the synced records."""
+        number = max(self._stored)
+        return Watermark(number, self._stored[number].end)
 
     @property
     def is_allocating(self) -> bool:
@@ -186,6 +210,8 @@ class JournalWriter:
         """Retry a failed allocation of the next file. The driver calls this periodically."""
         if self._preallocator.full:
             self._preallocator.measure()
+        else:
+            self._preallocator.work()
 
     def _append(
         self, kind: Kind, payload: bytes, *, guarded: bool = False, wants_sync: bool = True
@@ -234,6 +260,8 @@ class JournalWriter:
         """
         self.position += 1
         self.dirty = True
+        if self.is_suspended:
+            self._counts_from = self.position
         self._rolled.append(self._segment)
         self._batch = _Batch(segment, 0, [], publish=publish)
         self._batches = [self._batch]
@@ -256,8 +284,8 @@ class JournalWriter:
     def next_job(self) -> Callable[[], None] | None:
         """Return a job that writes and syncs the buffered records, to be run off the loop.
 
-        Returns None if nothing is buffered, a job is running, or the next file is not ready. Report
-        each job to `job_done` before requesting the next.
+        Returns None if nothing is buffered, a job is running, the next file is not ready, or the
+        journal is suspended. Report each job to `job_done` before requesting the next.
         """
         if self._forgotten:
             # Freeing half a million entries at once would stall the loop for 60 ms.
@@ -265,7 +293,8 @@ class JournalWriter:
         if self._job:
             return None
         job = list(takewhile(_has_file, self._batches))
-        if not job:
+        # A replacement that has begun must end before the next one can.
+        if not job or (self.is_suspended and job[0].publish is None):
             return None
         del self._batches[: len(job)]
         last = job[-1]
@@ -320,9 +349,10 @@ class JournalWriter:
             file.crc = crc32(batch.written, file.crc)
         self._job = []
         assert self.synced <= last.position <= self.position, "syncs end in the order of writing"
-        self.synced = last.position
-        self.synced_index = max(self.synced_index, last.last)
-        self.durable_snapshot = last.snapshot
+        if last.position >= self._counts_from:
+            self.synced = last.position
+            self.synced_index = max(self.synced_index, last.last)
+            self.durable_snapshot = last.snapshot
         if self._rolled:
             self._close_rolled()
         if last.segment.number != self._durable_number:

@@ -1,11 +1,11 @@
-"""A member whose folders are deleted while it runs heals, however busy it is."""
+"""A member whose folders are deleted or replaced acknowledges nothing until it has healed."""
 
 from itertools import count
 from random import Random
 
 import pytest
 
-from chaos.simulation.runtime.disk import SimDisk, kill_at
+from chaos.simulation.runtime.disk import Tree, kill_at
 from raftcoord.consensus.raft import repair
 from raftcoord.errors import DataDamaged, DataMissing
 from tests.consensus.harness.journal_world import killed
@@ -14,13 +14,6 @@ from tests.consensus.harness.periods import periods, retry
 
 LARGE = [f"{number:03}" * 200 for number in range(12)]
 """Payloads of which three fill a journal file."""
-
-
-def delete(disk: SimDisk, folder: str) -> None:
-    """Delete a folder durably, with all that it contains."""
-    for names in (disk._names, disk._durable_names):
-        for path in [path for path in names if f"{path}/".startswith(f"{folder}/")]:
-            del names[path]
 
 
 def cluster() -> World:
@@ -41,6 +34,13 @@ def look(world: World) -> None:
     periods(world, 1)
 
 
+def catch_up(world: World) -> None:
+    """Let B repair its files, and get the entries that it could not take meanwhile."""
+    for _ in range(40):  # 12 s: the next attempt follows 5 s after a failed snapshot
+        world.pump(rounds=2, dt=0.05)
+        periods(world, 1)
+
+
 def restarts_with(world: World, payloads: list[str]) -> None:
     assert not world["B"].repair.damaged
     world.restart("B", power=True)
@@ -52,13 +52,114 @@ def restarts_with(world: World, payloads: list[str]) -> None:
 @pytest.mark.parametrize("folder", ["data", JOURNAL])
 def test_member_that_needs_a_file_before_it_notices_the_deletion_heals(folder: str) -> None:
     world = cluster()
-    delete(world.disks["B"], folder)
+    world.disks["B"].delete(folder)
     write(world, LARGE)
-    assert world["B"].core.log.synced_index == world["A"].core.log.last_index
     look(world)
     assert world["B"].repair.damaged
-    retry(world)
+    catch_up(world)
     restarts_with(world, LARGE)
+
+
+def displace(world: World, folder: str, *, is_deleted: bool, leaves_copy: bool) -> Tree:
+    """Take one of B's folders away, and return it."""
+    disk = world.disks["B"]
+    copy = disk.copy(folder)
+    original = disk.delete(folder) if is_deleted else disk.take(folder)
+    if leaves_copy:
+        disk.put(copy)
+    return original
+
+
+def acknowledged_by_b(world: World) -> int:
+    return world["A"].core.followers["B"].match_index
+
+
+@pytest.mark.parametrize("folder", ["data", JOURNAL])
+@pytest.mark.parametrize("is_deleted", [False, True], ids=["hidden", "deleted"])
+@pytest.mark.parametrize("leaves_copy", [False, True], ids=["nothing", "copy"])
+def test_member_acknowledges_nothing_until_a_restart_would_find_it(
+    folder: str, is_deleted: bool, leaves_copy: bool
+) -> None:
+    world = cluster()
+    environment, disk = world.members["B"].environment, world.disks["B"]
+    original = displace(world, folder, is_deleted=is_deleted, leaves_copy=leaves_copy)
+    environment.hold("fork")
+    look(world)
+    before = acknowledged_by_b(world)
+    write(world, ["second"])
+    assert acknowledged_by_b(world) == before
+    environment.release()
+    if not is_deleted:
+        catch_up(world)
+        assert acknowledged_by_b(world) == before
+        disk.take(folder)
+        disk.put(original)
+    catch_up(world)
+    assert acknowledged_by_b(world) == before + 1
+    restarts_with(world, ["second"])
+
+
+def test_sync_that_ends_after_the_member_has_noticed_is_not_acknowledged() -> None:
+    world = cluster()
+    log, disk = world["B"].core.log, world.disks["B"]
+    disk.take(JOURNAL)
+    synced = log.synced
+    log.setCurrentTerm(log.getCurrentTerm() + 1, "C")
+    job = log.next_job()
+    world.now += repair.LOOK_INTERVAL
+    world["B"].repair.check()
+    job()
+    log.job_done(None)
+    assert log.synced == synced
+
+
+def test_member_without_its_snapshot_waits_until_it_can_write_another() -> None:
+    world = cluster()
+    environment, disk = world.members["B"].environment, world.disks["B"]
+    world["B"].snapshotter.take_snapshot()
+    world.pump(rounds=2, dt=0.001)
+    disk.delete(SNAPSHOTS)
+    environment.hold("fork")
+    look(world)
+    before = acknowledged_by_b(world)
+    disk.fail_next = "create"
+    environment.release()
+    write(world, ["second"])
+    assert acknowledged_by_b(world) == before
+    catch_up(world)
+    restarts_with(world, ["second"])
+
+
+@pytest.mark.parametrize("folder", ["data", JOURNAL])
+@pytest.mark.parametrize("is_deleted", [False, True], ids=["hidden", "deleted"])
+@pytest.mark.parametrize("is_stale", [False, True], ids=["complete", "stale"])
+def test_restart_accepts_only_a_complete_copy(
+    folder: str, is_deleted: bool, is_stale: bool
+) -> None:
+    world = cluster()
+    displace(world, folder, is_deleted=is_deleted, leaves_copy=True)
+    write(world, ["second"] if is_stale else [])
+    world.members["B"].environment.hold("fork")
+    look(world)
+    if is_stale:
+        with pytest.raises(DataDamaged, match="had acknowledged more"):
+            world.restart("B", power=True)
+    else:
+        world.restart("B", power=True)
+        assert not [file for file in world.disks["B"].list(JOURNAL) if "watermark" in file]
+
+
+def test_restart_rejects_a_journal_whose_last_files_are_deleted() -> None:
+    """The earlier files alone look like a whole journal."""
+    world = cluster()
+    write(world, LARGE[:4])
+    disk = world.disks["B"]
+    for file in disk.list(JOURNAL)[1:]:
+        disk.remove(f"{JOURNAL}/{file}")
+    world.members["B"].environment.hold("fork")
+    look(world)
+    with pytest.raises(DataDamaged, match="had acknowledged more"):
+        world.restart("B")
 
 
 @pytest.mark.parametrize("name", ["A", "B"], ids=["leader", "follower"])
@@ -66,7 +167,7 @@ def test_member_heals_while_writes_take_each_spare_file_at_once(name: str) -> No
     world = cluster()
     environment, healing = world.members[name].environment, world[name].repair
     environment.hold("bulk", "fork")
-    delete(world.disks[name], JOURNAL)
+    world.disks[name].delete(JOURNAL)
     for _ in range(300):
         world.propose("A", *LARGE[:4])  # more than a journal file holds
         world.pump(rounds=2, dt=0.05)
@@ -85,7 +186,7 @@ def waiting_for_the_spare_file() -> World:
     world = cluster()
     environment = world.members["B"].environment
     write(world, LARGE[:2])
-    delete(world.disks["B"], JOURNAL)
+    world.disks["B"].delete(JOURNAL)
     environment.hold("fork")
     look(world)
     environment.hold("bulk")
@@ -114,7 +215,7 @@ def test_disk_that_fills_while_a_repair_waits_only_delays_it(
 @pytest.mark.parametrize("folder", ["data", JOURNAL])
 def test_second_deletion_while_a_repair_waits_only_delays_it(folder: str) -> None:
     world = waiting_for_the_spare_file()
-    delete(world.disks["B"], folder)
+    world.disks["B"].delete(folder)
     world.members["B"].environment.release()
     look(world)
     retry(world)
@@ -127,7 +228,7 @@ def test_second_deletion_during_the_snapshot_of_a_repair_only_delays_it() -> Non
     environment = world.members["B"].environment
     environment.hold("fork")
     for _ in range(2):
-        delete(world.disks["B"], JOURNAL)
+        world.disks["B"].delete(JOURNAL)
         look(world)
     environment.release()
     retry(world)
@@ -143,13 +244,13 @@ def test_folder_that_is_deleted_just_before_a_file_is_created_in_it(
 
     def open_too_late(path: str, *, create: bool) -> object:
         monkeypatch.undo()
-        delete(disk, JOURNAL)
+        disk.delete(JOURNAL)
         return disk.open(path, create=create)
 
     monkeypatch.setattr(disk, "open", open_too_late)
     write(world, LARGE)
     look(world)
-    retry(world)
+    catch_up(world)
     restarts_with(world, LARGE)
 
 
@@ -158,25 +259,22 @@ def test_compaction_in_a_deleted_folder_hides_no_damage() -> None:
     world = cluster()
     core, disk = world["B"].core, world.disks["B"]
     write(world, LARGE[:2])
-    delete(disk, JOURNAL)
-    disk.fail_next = "allocate"  # the first attempt to repair
-    look(world)
-    [first] = world["B"].repair.damaged
+    disk.delete(JOURNAL)
+    [first] = [file.path for file in core.log.stored_files()]
     write(world, LARGE[2:4])
     world["B"].snapshotter.take_snapshot()
     world.pump(rounds=2, dt=0.001)
     assert first not in [file.path for file in core.log.stored_files()]
-    periods(world, 1)
+    look(world)
     assert world["B"].repair.damaged
-    retry(world)
-    retry(world)
+    catch_up(world)
     restarts_with(world, LARGE[:4])
 
 
 def test_member_compacts_its_journal_before_it_notices_the_deletion() -> None:
     world = cluster()
     write(world, LARGE)
-    delete(world.disks["B"], JOURNAL)
+    world.disks["B"].delete(JOURNAL)
     world["B"].snapshotter.take_snapshot()
     world.pump(rounds=2, dt=0.001)
     assert len(world["B"].core.log.stored_files()) == 1
@@ -187,7 +285,7 @@ def test_member_compacts_its_journal_before_it_notices_the_deletion() -> None:
 
 def test_snapshot_folder_without_a_snapshot_is_created_again() -> None:
     world = cluster()
-    delete(world.disks["B"], SNAPSHOTS)
+    world.disks["B"].delete(SNAPSHOTS)
     look(world)
     assert not world["B"].repair.damaged
     world["B"].snapshotter.take_snapshot()
@@ -222,7 +320,7 @@ def crash(folder: str, compacts: bool, number: int, rng: Random | None) -> str:
     disk, log = world.disks["B"], world["B"].core.log
     world["B"].snapshotter.take_snapshot()
     world.pump(rounds=1, dt=0.001)
-    delete(disk, folder)
+    disk.delete(folder)
     disk.hook = kill_at(disk.operations + number, "after")
 
     def run() -> None:
@@ -250,13 +348,11 @@ def crash(folder: str, compacts: bool, number: int, rng: Random | None) -> str:
     return "complete"
 
 
-def test_compaction_removes_nothing_from_a_folder_that_has_taken_the_journals_place(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_compaction_removes_nothing_from_a_folder_that_has_taken_the_journals_place() -> None:
     world = cluster()
     write(world, LARGE)
     disk = world.disks["B"]
-    monkeypatch.setattr(world["B"].core.log.folders, "is_in_place", lambda _: False)
+    displace(world, JOURNAL, is_deleted=False, leaves_copy=True)
     before = disk.list(JOURNAL)
     world["B"].snapshotter.take_snapshot()
     world.pump(rounds=2, dt=0.001)

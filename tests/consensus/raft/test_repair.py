@@ -195,7 +195,7 @@ def test_deleted_files_are_replaced(folder: str, with_folder: bool) -> None:
     for name in world.disks["B"].list(folder):
         world.disks["B"].remove(f"{folder}/{name}")
     if with_folder:
-        world.disks["B"]._change("remove", folder, lambda names: names.pop(folder, None))
+        world.disks["B"].delete(folder)
     next_pass(world)
     restarts_unchanged(world)
 

@@ -4,7 +4,6 @@ import errno
 import shutil
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -13,6 +12,9 @@ import pytest
 from chaos.simulation.runtime.disk import Killed, SimDisk
 from raftcoord.consensus.environment import RealDisk
 from raftcoord.consensus.storage.folders import DataFolders, make_folder
+from raftcoord.consensus.storage.segments import Watermark
+
+WATERMARK = Watermark(1, 100)
 
 
 def fail_sync(disk: SimDisk, patch: pytest.MonkeyPatch, after: int, error: BaseException) -> None:
@@ -50,18 +52,24 @@ def test_the_parent_of_a_provided_folder_may_refuse_the_sync(
         make_folder(disk, "volume/data")
 
 
-def running(data: Path, disk: RealDisk) -> Callable[[], None]:
-    """Return the function that restores the folders of a node that has started in `data`."""
+def started(data: Path, disk: RealDisk) -> DataFolders:
+    """Return the folders of a node that has started in `data`."""
     folders = [str(data / name) for name in ("journal", "snapshots")]
     for folder in folders:
         make_folder(disk, folder)
     assert disk.lock(f"{data}/lock")
     followed = DataFolders(disk, folders[0])
     followed.add(folders[1])
-    return partial(followed.restore, *folders)
+    return followed
 
 
-@pytest.mark.parametrize("deleted", ["a", "a/data", "a/data/journal", "a/data/snapshots"])
+def running(data: Path, disk: RealDisk) -> Callable[[], None]:
+    """Return the function that restores those folders."""
+    folders = started(data, disk)
+    return lambda: folders.restore(folders.displaced(), WATERMARK)
+
+
+@pytest.mark.parametrize("deleted", ["a/data", "a/data/journal", "a/data/snapshots"])
 def test_deleted_folders_are_created_and_locked_again(tmp_path: Path, deleted: str) -> None:
     data = tmp_path / "a/data"
     restore = running(data, RealDisk())
@@ -98,16 +106,41 @@ def test_a_moved_folder_is_not_replaced(
     assert sorted(tmp_path.rglob("*")) == before
 
 
-def test_a_deleted_folder_is_not_created_on_another_file_system(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    disk = RealDisk()
-    restore = running(tmp_path / "data", disk)
-    shutil.rmtree(tmp_path / "data")
-    monkeypatch.setattr(disk, "inode", lambda path: RealDisk().inode(path)._replace(device=-1))
-    with pytest.raises(OSError, match="moved or unmounted"):
+def test_nothing_is_created_above_the_data_folder(tmp_path: Path) -> None:
+    restore = running(tmp_path / "a/data", RealDisk())
+    shutil.rmtree(tmp_path / "a")
+    with pytest.raises(OSError, match="a was deleted: create it again"):
         restore()
     assert list(tmp_path.iterdir()) == []
+    (tmp_path / "a").mkdir()
+    restore()
+    assert (tmp_path / "a/data/journal").exists()
+
+
+def test_lock_is_kept_when_a_hidden_folder_returns(tmp_path: Path) -> None:
+    data, disk = tmp_path / "data", RealDisk()
+    folders = started(data, disk)
+    (data / "journal/journal-00000001.log").touch()
+    data.rename(tmp_path / "original")
+    shutil.copytree(tmp_path / "original", data)
+    folders.guard(WATERMARK)
+    assert (data / "journal" / WATERMARK.name).exists()
+    shutil.rmtree(data)
+    (tmp_path / "original").rename(data)
+    folders.restore(folders.displaced(), WATERMARK)
+    assert not RealDisk().lock(f"{data}/lock")
+
+
+def test_copy_that_another_process_uses_gets_no_watermark(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    folders = started(data, RealDisk())
+    (data / "journal/journal-00000001.log").touch()
+    data.rename(tmp_path / "original")
+    shutil.copytree(tmp_path / "original", data)
+    assert RealDisk().lock(f"{data}/lock")
+    with pytest.raises(OSError, match="another process"):
+        folders.guard(WATERMARK)
+    assert not (data / "journal" / WATERMARK.name).exists()
 
 
 def test_a_folder_that_another_process_has_locked_is_left_alone(tmp_path: Path) -> None:

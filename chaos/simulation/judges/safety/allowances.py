@@ -55,7 +55,8 @@ def may_stop_clock(waited: float) -> bool:
 def counts_as_durable(*, is_damaged: bool, was_in_memory: bool) -> bool:
     """Return whether an entry or vote counts as durable although a journal does not show it.
 
-    A node cannot know at once that its disk has damaged a record, so it still acknowledges it.
+    A node cannot know at once that its disk has damaged a record, or that its folder is gone, so it
+    still acknowledges the record.
 
     Args:
         is_damaged: whether the process's journal has an unreadable record, which may hide it.

@@ -54,6 +54,9 @@ class Durability(Judge):
     def wrote(self, time: float, member: str, operation: str, path: str, size: int) -> None:
         if member in self._running:
             self._running[member].changed(operation)
+            if (node := self.world.hosts[member].node) is not None:
+                # A follower can send its vote before the next turn reports the new term.
+                self._running[member].newest_term = node.core.term
             if operation == "remove" and self._running[member].needs(path):
                 text = f"{member} removes {path} before its replacement is durable"
                 raise Violation(DURABILITY, text)

@@ -54,7 +54,9 @@ class DurableJournal:
         self._snapshot: str | None = None
         self._broken = False
         self._headless = False
+        self._is_displaced = False
         self._disk = disk
+        self._life = disk.life
         self._files: dict[int, Any] = {}
         self._synced = self._listed = True
         self._number = 0
@@ -63,8 +65,8 @@ class DurableJournal:
 
     @property
     def damaged(self) -> bool:
-        """Whether a durable record is unreadable, so that later records are unknown."""
-        return self._broken or self._headless
+        """Whether a durable record is unreadable or out of reach, so that others are unknown."""
+        return self._broken or self._headless or self._is_displaced
 
     def holds(self, index: int, term: int) -> bool:
         """Return whether the entry is durable, assuming so if corruption may hide it."""
@@ -108,7 +110,9 @@ class DurableJournal:
 
     def refresh(self) -> None:
         """Read the records that became durable since the last call."""
-        if not self._synced:
+        # Until the member has recovered its folder, `faults.folders` checks what a restart finds.
+        self._is_displaced = self._disk.displaced_in == self._life
+        if self._is_displaced or not self._synced:
             return
         if self._listed:
             self._list()
