@@ -103,6 +103,7 @@ class Nodes:
         self.urls = urls
         self._replace_credential = replace_credential
         self._leader_url: str | None = None
+        self._fallback_urls: list[str] = []  # of other members, from a delayed move until its end
         self._avoided_until: dict[str, float] = {}  # of nodes that failed when they were last used
         self._left_until: dict[str, float] = {}
         self._credential = credential
@@ -273,12 +274,13 @@ class Nodes:
         """Return the URLs in the order to try them.
 
         The last known leader comes first, and the others are shuffled to spread clients over the
-        nodes. Those that have failed come last, in the order of their failures.
+        nodes. The fallbacks follow. Those that have failed come last, in the order of failure.
         """
         urls = [url for url in self.urls if url != self._leader_url]
         jitter.shuffle(urls)
         if self._leader_url is not None:
             urls.insert(0, self._leader_url)
+        urls += self._fallback_urls
         return sorted(urls, key=lambda url: self._avoided_until.get(url, 0.0))
 
     async def _take_standby(self) -> Connected:
@@ -315,9 +317,10 @@ class Nodes:
         self._monitored = connection
         while connection in self._connections and connection.is_open:
             if status["role"] != "leader":
-                status = await self._delay_move(connection) or status
+                status = await self._delay_move(connection, status) or status
             if status["role"] == "leader":
                 self._leader_url = connection.url
+                self._fallback_urls = []
             elif connection in self._connections and (
                 leader := await self._open_leader(connection, status)
             ):
@@ -336,10 +339,13 @@ class Nodes:
         if self._monitored is connection:
             self._monitored = None
 
-    async def _delay_move(self, connection: NodeConnection) -> dict[str, Any] | None:
+    async def _delay_move(
+        self, connection: NodeConnection, status: dict[str, Any]
+    ) -> dict[str, Any] | None:
         """Wait as `Standby.delay_move` says, and return the status afterwards, if it is new."""
         if not self._standby.delays_moves:
             return None
+        self._fallback_urls = self._standby.fallback_urls(connection, status)
         self.watches.is_status_old = True
         await self._standby.delay_move(connection)
         return await self._read_status(connection)
@@ -378,9 +384,10 @@ class Nodes:
         is_follower = isinstance(failure, NotLeader)
         address = failure.fields.get("leader_http") if is_follower else None
         leader = await self._try_open(peer_url(connection.url, address)) if address else None
+        knows_others = len(self.urls) > 1 or bool(self._fallback_urls)
         if leader is not None:
             self._replace(connection, leader)
-        elif (is_follower or is_node_specific(failure)) and len(self.urls) > 1:
+        elif (is_follower or is_node_specific(failure)) and knows_others:
             self.fail_over(connection)  # another node may reach the leader
 
     def _replace(self, connection: NodeConnection, connected: Connected) -> None:

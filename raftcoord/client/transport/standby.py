@@ -9,7 +9,7 @@ So a client that has renewed for a while connects to a second node, and goes on 
 fails. That node forwards the renewals to the new leader. The move to the leader and the next
 standby need handshakes again, but these are not urgent, and clients spread them over minutes.
 
-This depends on three rules:
+This depends on four rules:
 
 - A standby may be stale, as after a NAT's timeout, and a write that was sent there would have an
   unknown outcome. So it must first respond to a ping. That is an attempt like any other (see
@@ -17,6 +17,8 @@ This depends on three rules:
 - A standby gives way at a node's limits (see `server.flow.standbys`). Nodes before 0.6 would count
   it as a regular connection. Their status has no `standbys`, and the client keeps none there.
 - An address says nothing about the node behind it, so nodes are compared by the id in their status.
+- A client may have been given only the address of the node at which it waits for its move. If that
+  node stops, the client needs the other members' addresses, and any of them may lead by then.
 """
 
 from __future__ import annotations
@@ -67,6 +69,7 @@ class Standby:
         self._search: asyncio.Task[None] | None = None
         self._search_at: float | None = now() + jitter.uniform(*FIRST_DELAY)  # None after a success
         self._retry_delay = FIRST_DELAY[0]
+        self._reaches_members = False  # whether the last standby was at a member's own address
         self.delays_moves = False
 
     @property
@@ -99,28 +102,23 @@ class Standby:
         is_possible = isinstance(main, Stream) and "standbys" in status and status["peers"]
         is_searching = self._search is not None and not self._search.done()
         if is_possible and not is_searching and now() >= self._search_at:
-            self._search = self._spawn(self._find(self._candidates(main, status), status["node"]))
+            self._search = self._spawn(self._find(main, status))
 
-    def _candidates(self, main: NodeConnection, status: dict[str, Any]) -> list[str]:
-        """Return the other nodes' own addresses, and then the configured ones."""
-        peers = [peer for peer in status["peers"].values() if peer["http"]]
-        jitter.shuffle(peers)
-        peers.sort(key=lambda peer: not peer["connected"])
-        urls = [peer_url(main.url, peer["http"]) for peer in peers]
+    async def _find(self, main: NodeConnection, status: dict[str, Any]) -> None:
+        """Try the other members' own addresses, and then the configured ones."""
+        members = _member_urls(main, status)
         configured = [url for url in self._urls if url != main.url]
         jitter.shuffle(configured)
         # The address in use may be that of a load balancer.
-        return list(dict.fromkeys(urls + (configured or [main.url])))
-
-    async def _find(self, urls: list[str], main_node: str) -> None:
-        for url in urls:
+        for url in dict.fromkeys(members + (configured or [main.url])):
             with suppress(*self._dialer.UNREACHABLE, RaftcoordError):
                 async with asyncio.timeout(CONNECT_TIMEOUT):
                     idle = await self._dialer.open_standby(url)
                 # The count includes this one, unless a proxy has removed its header.
-                if idle.status.get("standbys") and idle.status["node"] != main_node:
+                if idle.status.get("standbys") and idle.status["node"] != status["node"]:
                     self._idle, self._search_at = idle, None
                     self._retry_delay = FIRST_DELAY[0]
+                    self._reaches_members = url in members
                     self.delays_moves = True
                     return
                 await idle.stream.close()
@@ -158,6 +156,13 @@ class Standby:
                 return await self.take()
         return None
 
+    def fallback_urls(self, main: NodeConnection, status: dict[str, Any]) -> list[str]:
+        """Return the other members' own addresses, if a standby has reached one of them.
+
+        Behind a proxy, they may drop packets, and each would delay a failover by its timeout.
+        """
+        return _member_urls(main, status) if self._reaches_members else []
+
     async def delay_move(self, main: NodeConnection) -> None:
         """Wait until the client is busy, or for its turn to move from a follower to the leader."""
         end = now() + jitter.uniform(*SPREAD)
@@ -172,6 +177,14 @@ class Standby:
         idle, self._idle = self._idle, None
         if idle is not None:
             await idle.stream.close()
+
+
+def _member_urls(main: NodeConnection, status: dict[str, Any]) -> list[str]:
+    """Return the URLs of a node's peers in random order, the connected ones first."""
+    peers = [peer for peer in status["peers"].values() if peer["http"]]
+    jitter.shuffle(peers)
+    peers.sort(key=lambda peer: not peer["connected"])
+    return [peer_url(main.url, peer["http"]) for peer in peers]
 
 
 async def _close_when_silent(idle: Idle) -> None:

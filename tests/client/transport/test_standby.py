@@ -128,12 +128,61 @@ def test_only_a_busy_client_moves_to_the_leader_at_once(scene, is_busy):
 def test_client_moves_over_its_standby_if_that_node_leads(scene):
     _, nodes = hold_with_standby(scene)
     world, new = scene.world, nodes._standby.node
-    with world.loop.host(world.leader()):
-        world.loop.create_task(world.members[world.leader()].process.members.transfer(new))
     url = f"http://127.0.0.1:{port_of(scene, new)}"
     idle = nodes._standby._idle.stream
+    transfer(scene, new)
     world.until(lambda: nodes.available().url == url, 40, "the move")
     assert nodes.available() is idle
+
+
+def transfer(scene, target):
+    world = scene.world
+    with world.loop.host(world.leader()):
+        world.loop.create_task(world.members[world.leader()].process.members.transfer(target))
+    world.until(lambda: world.leader() == target, 5, "the transfer")
+
+
+def wait_at_former_leader(scene, monkeypatch):
+    """Return the grant and `Nodes` of a client that has lost its standby and delays its move."""
+    monkeypatch.setattr(standby, "SPREAD", (100.0, 101.0))
+    grant, nodes = hold_with_standby(scene)
+    target = nodes._standby.node
+    scene.world.loop.net.reset("holder", target)
+    transfer(scene, target)
+    scene.run(15)
+    assert not standbys(scene)
+    return grant, nodes
+
+
+@pytest.mark.parametrize("failure", ["kill", "pause", "cut_off"])
+def test_holder_with_one_address_outlasts_the_former_leader(scene, monkeypatch, failure):
+    former = scene.world.leader()
+    scene.clients["holder"] = VirtualClient([port_of(scene, former)])
+    grant, _ = wait_at_former_leader(scene, monkeypatch)
+    getattr(scene if failure == "cut_off" else scene.world, failure)(former)
+    scene.run(16)
+    assert grant.remaining() > 0
+
+
+def test_client_behind_a_load_balancer_has_no_fallback_addresses(scene, monkeypatch):
+    async def balance(connector, request, *_):
+        tried.append(request.url.port)
+        if request.url.port != BALANCER:
+            raise ConnectionRefusedError
+        loop = asyncio.get_running_loop()
+        return (await loop.create_connection(connector._factory, port=targets.pop(0)))[1]
+
+    former = scene.world.leader()
+    follower = min(scene.world.members.keys() - {former})
+    targets = [port_of(scene, member) for member in (former, former, follower, follower)]
+    tried = []
+    monkeypatch.setattr(Connector, "_create_connection", balance)
+    scene.clients["holder"] = VirtualClient([BALANCER])
+    wait_at_former_leader(scene, monkeypatch)
+    tried.clear()
+    scene.world.kill(former)
+    scene.run(6)
+    assert set(tried) - {port_of(scene, follower)} == {BALANCER}  # moves try the new leader
 
 
 def test_used_standby_leaves_a_silent_node_after_one_missed_ping(scene):
