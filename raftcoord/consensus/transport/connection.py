@@ -66,6 +66,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         order: the transport's sequence number when the socket opened.
         linked_order: the transport's sequence number when the handshake ended.
         problem: explanation of a rejection, if there is one.
+        has_responded: whether a whole part of the peer's handshake has arrived.
     """
 
     def __init__(
@@ -92,6 +93,7 @@ class PeerConnection(asyncio.BufferedProtocol):
         self.writer = FrameWriter()
         self.unsent = 0
         self.problem = ""
+        self.has_responded = False
         self.is_linked = False
         """Whether frames may be sent and are delivered."""
         self._owner = owner
@@ -198,6 +200,7 @@ class PeerConnection(asyncio.BufferedProtocol):
             return
         part = bytes(self._buffer[: self._filled])
         self._filled = 0
+        self.has_responded = True
         try:
             answer = handshake.receive(part)
         except Refused as refusal:

@@ -37,6 +37,7 @@ NAME_LIMIT = 64
 """Maximum UTF-8 bytes of a cluster or node id."""
 
 _MAGIC = b"raftcord"
+_TLS_HANDSHAKE = b"\x16\x03"  # a record's type and major version (RFC 8446 §5.1)
 _OPENING = struct.Struct("!8sH")
 _NAME = NAME_LIMIT + 1
 _HELLO = struct.Struct(f"!8sH{_NAME}p{_NAME}p{_NAME}pQQHQ16s")
@@ -47,9 +48,11 @@ _PROOF = 32
 _BOOT_BITS = 20
 _MAX_BOOT = (1 << _BOOT_BITS) - 1
 
-
+SAME_TLS: Final = "set tls.cert_file on all nodes or on none"
+"""Remedy for a peer that differs from this node in the use of TLS."""
 EXPLANATIONS: Final = {
     "cluster": "it belongs to another cluster; see cluster.name",
+    "magic": "it does not use the members' protocol; check for a mix-up of peer and HTTP ports",
     "origin": (
         "its data and this node's belong to different clusters of the same name; replace the data"
         " of the node that does not belong here, or restore all nodes from one backup"
@@ -57,6 +60,7 @@ EXPLANATIONS: Final = {
     "secret": "it has a different secret; see peers.secret_file",
     "self": "it is this node itself; check the addresses in cluster.members",
     "target": "an address in cluster.members leads to another member",
+    "tls": f"it uses TLS, and this node does not; {SAME_TLS}",
     "version": "it uses another protocol version",
 }
 """Explanations of the rejection reasons that an operator can fix."""
@@ -65,7 +69,7 @@ EXPLANATIONS: Final = {
 class Refused(Exception):
     """Error for a peer that fails the handshake.
 
-    `reason` is "magic", "version", "malformed", "cluster", "target", "self" or "secret".
+    `reason` is "magic", "tls", "version", "malformed", "cluster", "target", "self" or "secret".
     """
 
     def __init__(self, reason: str) -> None:
@@ -271,6 +275,8 @@ class Acceptor(Handshake):
 
 
 def _check_opening(opening: bytes) -> None:
+    if opening.startswith(_TLS_HANDSHAKE):
+        raise Refused("tls")
     magic, version = _OPENING.unpack(opening)
     if magic != _MAGIC:
         raise Refused("magic")

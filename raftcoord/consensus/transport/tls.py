@@ -11,6 +11,8 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Final, Protocol, cast
 
+from raftcoord.consensus.transport.handshake import SAME_TLS
+
 _READ: Final = 64 << 10
 
 # Explanations of OpenSSL's verification errors (x509_vfy.h, X509_V_ERR_*).
@@ -191,7 +193,7 @@ def _reason(error: ssl.SSLError) -> str:
         "unexpected message",
         "packet length too long",
     ):
-        return "it does not use TLS"
+        return f"it does not use TLS, and this node does; {SAME_TLS}"
     if reason == "peer did not return a certificate":
         return "it presented no certificate"
     return f"TLS failed ({reason or error})"

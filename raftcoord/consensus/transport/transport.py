@@ -27,6 +27,7 @@ from raftcoord.consensus.transport.connection import PeerConnection
 from raftcoord.consensus.transport.dialing import REDIAL_DELAY, Dialing
 from raftcoord.consensus.transport.handshake import (
     EXPLANATIONS,
+    SAME_TLS,
     Acceptor,
     Dialer,
     Identity,
@@ -357,8 +358,7 @@ class PeerTransport(Transport):
             # does if the secrets differ.
             self._ended[connection.id] = self._ended.get(connection.id, 0) + 1
             if self._ended[connection.id] % 10 == 0:
-                where = self._describe_dialed(connection)
-                self._warn("answer", f"{where} keeps closing handshakes; see its log")
+                self._warn("answer", self._describe_closing(connection))
             return
         self.counters[f"refused_{reason}"] += 1
         if reason == "origin":
@@ -368,6 +368,19 @@ class PeerTransport(Transport):
             side = connection.id if reason == "origin" and not connection.dialed else side
             why = connection.problem or EXPLANATIONS.get(reason, reason)
             self._warn(f"{reason} {side}", f"{side} was refused: {why}")
+
+    def _describe_closing(self, connection: PeerConnection) -> str:
+        """Return the log line about a dialed member that keeps closing handshakes."""
+        text = f"{self._describe_dialed(connection)} keeps closing handshakes"
+        if connection.has_responded:
+            return f"{text}; see its log"
+        # A node responds to every hello that it can read. But a proxy before a stopped node, or a
+        # node with too many handshakes, closes in the same way.
+        if self._tls is None:
+            cause = "it may use TLS, and this node does not"
+        else:
+            cause = "it may not use TLS, and this node does"
+        return f"{text} without a response: {cause}; see its log, and {SAME_TLS}"
 
     def _describe_dialed(self, connection: PeerConnection) -> str:
         """Return the dialed member and its address, for log lines."""

@@ -11,7 +11,14 @@ from typing import Any
 import pytest
 
 from raftcoord.consensus.transport.frames import BODY_LIMIT, HEADER, check
-from raftcoord.consensus.transport.handshake import BOUND, Acceptor, Dialer, Hello, Identity
+from raftcoord.consensus.transport.handshake import (
+    BOUND,
+    EXPLANATIONS,
+    Acceptor,
+    Dialer,
+    Hello,
+    Identity,
+)
 from raftcoord.consensus.transport.transport import PeerAddress
 from tests.consensus.harness.peers_world import (
     HOST,
@@ -32,6 +39,7 @@ INVALID_HELLOS = {
     "a huge length": (b"\xff\xff\xff\xff" * 4, "magic"),
     "zeros": (bytes(100_000), "magic"),
     "a frame": (frame({"type": "vote"}), "magic"),
+    "a TLS record": (b"\x16\x03\x01\x02\x00" + bytes(512), "tls"),
     "a later version": (HELLO[:9] + bytes([HELLO[9] + 1]) + HELLO[10:], "version"),
     "a name with rubbish behind it": (HELLO[:30] + b"\x01" + HELLO[31:], "malformed"),
 }
@@ -264,7 +272,7 @@ async def test_a_flood_of_strangers_is_one_line_in_the_log(world: World, caplog:
             await (await RawConnection.call(peer, bytes(10))).closed()
     assert peer.refused() == {"magic": 20}
     assert [record.getMessage() for record in caplog.records] == [
-        "peers: an incoming peer was refused: magic"
+        f"peers: an incoming peer was refused: {EXPLANATIONS['magic']}"
     ]
 
 

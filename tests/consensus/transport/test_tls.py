@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from raftcoord.consensus.transport import dialing
 from raftcoord.server.operations.certificates.loading import TlsContexts, load_contexts
 from tests.certificates import WRONG, CertificateFolder, authority
 from tests.consensus.harness.peers_world import RawConnection, World, on_each_loop, rogue
@@ -112,19 +113,33 @@ async def test_a_certificate_that_is_wrong_is_refused_with_the_reason(
     assert n1.events == n2.events == []
 
 
+@pytest.mark.parametrize(
+    ("has_tls", "at_acceptor", "at_dialer"),
+    [
+        ("dialer", "it uses TLS", "it may not use TLS"),
+        ("acceptor", "it does not use TLS", "it may use TLS"),
+    ],
+)
 @on_each_loop
-async def test_a_peer_without_tls_is_refused(
-    world: World, tmp_path: Path, caplog: pytest.LogCaptureFixture
+async def test_both_sides_log_that_only_one_uses_tls(
+    world: World,
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    has_tls: str,
+    at_acceptor: str,
+    at_dialer: str,
 ):
-    n1 = await world.peer("n1", tls=load_contexts(CertificateFolder(tmp_path).files("n1")))
-    n2 = await world.peer("n2")
-    n2.add_peers(n1)
-    await world.until(lambda: "tls" in n1.refused())
-    assert "an incoming peer was refused: it does not use TLS" in caplog.text
-    # Conversely, a member without TLS rejects a TLS peer.
-    n1.add_peers(n2)
-    await world.until(lambda: "magic" in n2.refused())
-    assert n1.events == n2.events == []
+    monkeypatch.setattr(dialing, "MAX_BACKOFF", dialing.MIN_BACKOFF)
+    tls = {has_tls: load_contexts(CertificateFolder(tmp_path).files("n1"))}
+    acceptor = await world.peer("n1", tls=tls.get("acceptor"))
+    dialer = await world.peer("n2", tls=tls.get("dialer"))
+    dialer.add_peers(acceptor)
+    await world.until(lambda: "keeps closing handshakes" in caplog.text)
+    assert f"an incoming peer was refused: {at_acceptor}" in caplog.text
+    assert f"without a response: {at_dialer}" in caplog.text
+    assert acceptor.refused().keys() == {"tls"}
+    assert acceptor.events == dialer.events == []
 
 
 @on_each_loop
