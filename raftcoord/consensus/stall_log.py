@@ -24,7 +24,7 @@ class LeaderlessLog:
         self._warn_after = self._due = warn_after
 
     def check(self, raft: Raft) -> None:
-        """Log the warning if it is due, and ask the voters whether their disks are the cause."""
+        """Log the warning if it is due, and survey the voters for the cause."""
         core, lasted = raft.core, raft.elections.leaderless()
         if lasted > core.settings.election_min:
             raft.surveys.send(core.voters - {core.me})
@@ -32,11 +32,26 @@ class LeaderlessLog:
             self._due = self._warn_after
         elif lasted >= self._due:
             self._due = lasted + REPEAT_INTERVAL
-            missing = ", ".join(core.net.unreached()) or "none"
-            syncs = raft.surveys.sync_times() | {core.me: core.sync_seconds}
-            disks = ", ".join(f"{name} {syncs[name] * 1000:.0f} ms" for name in sorted(syncs))
-            text = "%s has found no leader for %.0f s; not connected: %s; disk syncs: %s"
-            _log.warning(text, core.me, lasted, missing, disks)
+            _log.warning("%s has found no leader for %.0f s; %s", core.me, lasted, _cause(raft))
+
+
+def _cause(raft: Raft) -> str:
+    """Return what a node knows about the cause of its missing leader."""
+    core = raft.core
+    unreached = core.net.unreached()
+    serving = raft.surveys.serving_without_me()
+    # No leader tells a node of its removal. But a member that serves reports each voter that is
+    # connected to it. It never reports a learner, which may merely be cut off from the leader.
+    if serving and (core.is_voter() or not unreached):
+        return (
+            f"it seems to have been removed, because the cluster works without it according to"
+            f" {', '.join(serving)}. If `raftcoord cluster show` there does not list it, stop it."
+            " To add it again, move its data away and start it with `serve --join`"
+        )
+    missing = ", ".join(unreached) or "none"
+    syncs = raft.surveys.sync_times() | {core.me: core.sync_seconds}
+    disks = ", ".join(f"{name} {syncs[name] * 1000:.0f} ms" for name in sorted(syncs))
+    return f"not connected: {missing}; disk syncs: {disks}"
 
 
 class StalledCommitLog:

@@ -82,6 +82,19 @@ class Surveys:
         since = self._core.now() - FRESH
         return answer is not None and answer.tail_cut and self._answered_at[name] > since
 
+    def serving_without_me(self) -> list[str]:
+        """Return the voters that have reported themselves, but not this node, within `FRESH`.
+
+        A voter reports itself only while it has a leader.
+        """
+        since = self._core.now() - FRESH
+        return sorted(
+            name
+            for name, answer in self._answers.items()
+            if self._answered_at[name] > since
+            if name in answer.available and self._core.me not in answer.available
+        )
+
     def on_survey(self, node: PeerNode, m: msg.Survey) -> None:
         """Respond with the voters that this node could form a quorum with."""
         core = self._core

@@ -395,3 +395,28 @@ def test_a_node_without_a_leader_names_the_disk_of_another(
     assert re.search(r"n2 has found no leader.* n3 \d{4,} ms", caplog.text)
     first = problems(cluster["n2"].node.status(), [])[0]
     assert (first.code, first.subject["member"]) == ("election-waits-for-disk", "n3")
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_removed_node_logs_its_removal(
+    create: Create, is_running: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = create()
+    if not is_running:
+        cluster.kill("n3")
+    cluster.call("n1", cluster["n1"].members.remove("n3"))
+    if not is_running:
+        cluster.up("n3")
+    assert cluster.soon(lambda: "n3 has found no leader" in caplog.text, 2 * A_WHILE)
+    assert re.search(r"n3 has found no leader.* removed.* n1, n2.*--join", caplog.text)
+
+
+def test_a_voter_that_is_cut_off_from_the_leader_logs_no_removal(
+    create: Create, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = create()
+    cluster.kill("n3")
+    cluster.loop.net.cut("n3", "n1")
+    cluster.up("n3")
+    assert cluster.soon(lambda: "n3 has found no leader" in caplog.text, 2 * A_WHILE)
+    assert re.search(r"n3 has found no leader.* not connected: n1", caplog.text)
