@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import timedelta
@@ -22,6 +23,8 @@ MAX_WAIT: Final = 3_600.0
 MIN_TTL, MAX_TTL = 2.0, 86_400.0
 Duration = float | timedelta
 """Seconds as a number or a numeric string, or a timedelta."""
+STANDBY: Final = "RAFTCOORD_STANDBY"
+"""Environment variable with the default of a client's `standby`."""
 _encode: Final = msgspec.msgpack.Encoder().encode  # the encoding of the stream
 _DURATIONS: Final = ("delay", "hold_at_least", "max_hold")
 
@@ -428,6 +431,23 @@ def parse_request_timeout(value: Duration | None) -> float:
     if value is None:
         return math.inf
     return arguments.seconds("request_timeout", value, positive=True, high=math.inf)
+
+
+def parse_standby(value: bool | None) -> bool:
+    """Return a client's `standby`; None reads RAFTCOORD_STANDBY. Raises Malformed."""
+    untyped: Any = value
+    if not isinstance(untyped, bool | None):  # "off" would count as true
+        text = f"standby must be True, False or None, not {type(untyped).__name__}"
+        raise arguments.WrongType(text, field="standby", allowed="a bool")
+    if value is not None:
+        return value
+    word = os.environ.get(STANDBY, "").strip().lower()
+    if word in ("", "true", "1", "yes", "on"):
+        return True
+    if word in ("false", "0", "no", "off"):
+        return False
+    text = f"{STANDBY} is {word!r}; use true or false"
+    raise Malformed(text, field="standby", allowed="true or false")
 
 
 def parse_ttl(value: Duration) -> float:

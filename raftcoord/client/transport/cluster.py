@@ -74,6 +74,7 @@ class ClusterConnection:
         request_timeout: seconds that a call may take beyond its `wait`; see `deadlines`.
         expected: the cluster that the nodes must belong to; None for the first one that responds.
         term: shared by the connections of one client.
+        standby: whether renewals make the connection keep a `standby`.
     """
 
     def __init__(
@@ -86,6 +87,8 @@ class ClusterConnection:
         request_timeout: float = math.inf,
         expected: ClusterName | None = None,
         term: ReportedTerm | None = None,
+        *,
+        standby: bool = True,
     ) -> None:
         self.retry_timeout = retry_timeout
         self.lanes = KeyLanes()
@@ -99,6 +102,7 @@ class ClusterConnection:
             replace_credential=self._replace_credential,
             expected=expected,
             term=term,
+            standby=standby,
         )
         self.unavailable = self.nodes.unavailable
         self.deadlines = Deadlines(request_timeout, self.nodes)

@@ -97,6 +97,8 @@ class Nodes:
         replace_credential: Callable[[str | None, float], Awaitable[bool]],
         expected: ClusterName,
         term: ReportedTerm,
+        *,
+        standby: bool,
     ) -> None:
         self.term = term
         self.process = os.getpid()
@@ -109,6 +111,7 @@ class Nodes:
         self._credential = credential
         self._dialer = _load_dialer()(connector, tls, self._credential, expected)
         self.watches = WatchNodes(urls, self._dialer, lambda old: self._spawn(_retire(old)))
+        self._keeps_standby = standby
         self._standby = Standby(urls, self._dialer, self._spawn)
         self._handshakes = Handshakes(self._spawn, self._accept)
         self._connections: list[NodeConnection] = []
@@ -416,7 +419,7 @@ class Nodes:
 
     def keep_standby(self) -> None:
         """Record that a renewal has succeeded, so that the client needs a `standby`."""
-        if self._connections:
+        if self._keeps_standby and self._connections:
             self._standby.keep(self._connections[0], self.watches.status)
 
     def record_timeout(self, connection: NodeConnection) -> None:
