@@ -21,7 +21,7 @@ from raftcoord.client.locks.owners import OwnerNames, parse_client_name
 from raftcoord.client.locks.registry import LockRegistry
 from raftcoord.client.locks.sweeper import Sweeper
 from raftcoord.client.locks.unconfirmed import UnconfirmedReleases
-from raftcoord.client.options import Duration, parse_request_timeout
+from raftcoord.client.options import Duration, parse_request_timeout, parse_standby
 from raftcoord.client.rings.cache import RingCache
 from raftcoord.client.rings.membership import Memberships
 from raftcoord.client.runtime import waits
@@ -69,6 +69,8 @@ class Core:
         request_timeout: Duration | None = None,
         cluster: str | ClusterName | None = None,
         environment: Environment = REAL,
+        *,
+        standby: bool | None = None,
     ):
         self._environment = environment
         self.urls = parse_addresses(
@@ -76,6 +78,7 @@ class Core:
         )
         self.retry_timeout = retry_timeout
         self.request_timeout = parse_request_timeout(request_timeout)
+        self._standby = parse_standby(standby)
         self.ca, self.cert, self.key = ca, cert, key
         self._tls = ReloadingTls(ca, self.urls, cert, key)
         self.credential = Credential.of(credential)
@@ -134,6 +137,7 @@ class Core:
                 request_timeout=self.request_timeout,
                 cluster=self._cluster_of_child,
                 environment=self._environment,
+                standby=self._standby,
             )
             self._in_children.setdefault(process, other)
         return self._in_children[process]
@@ -149,6 +153,7 @@ class Core:
             request_timeout=self.request_timeout,
             expected=self.cluster,
             term=self._term,
+            standby=self._standby,
         )
 
     def locker_for(self, connection: ClusterConnection) -> Locker:

@@ -77,4 +77,4 @@ class VirtualClient(AsyncClient):
         self._environment = _VirtualEnvironment(_PlainConnector if is_plain else Connector)
         addresses = [f"{ADDRESS}:{port}" for port in ports]
         # Explicit values keep the variables of the real process out.
-        super().__init__(addresses, **{"name": "client", "cluster": "", **options})
+        super().__init__(addresses, **{"name": "client", "cluster": "", "standby": True, **options})

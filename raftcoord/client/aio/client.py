@@ -86,6 +86,9 @@ class AsyncClient(Handle):
             raises `Misused` if it has no others. Once it has reached its cluster, it follows a
             restored one. Defaults to RAFTCOORD_CLUSTER_NAME. Without a name, or with `""`, the
             first node that responds determines the cluster.
+        standby: whether a client that renews a lease keeps an idle connection to a second node,
+            for a failover. Turn it off behind a proxy that has few connections. Defaults to
+            RAFTCOORD_STANDBY (`true` or `false`), then to True.
 
     Raises:
         Malformed: an argument is invalid, or a PEM file cannot be used.
@@ -106,10 +109,12 @@ class AsyncClient(Handle):
         name: str | None = None,
         request_timeout: Duration | None = None,
         cluster: str | None = None,
+        standby: bool | None = None,
     ) -> None:
         retry_timeout = parse_retry_timeout(retry_timeout, patience)
         options = ca, credential, cert, key, name, request_timeout, cluster
-        self._binding = LoopBinding(Core(addresses, retry_timeout, *options, self._environment))
+        core = Core(addresses, retry_timeout, *options, self._environment, standby=standby)
+        self._binding = LoopBinding(core)
 
     def _label(self) -> str:
         return ", ".join(self._binding.core.urls)

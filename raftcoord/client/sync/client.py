@@ -94,6 +94,9 @@ class Client(Forkable, Handle):
             raises `Misused` if it has no others. Once it has reached its cluster, it follows a
             restored one. Defaults to RAFTCOORD_CLUSTER_NAME. Without a name, or with `""`, the
             first node that responds determines the cluster.
+        standby: whether a client that renews a lease keeps an idle connection to a second node,
+            for a failover. Turn it off behind a proxy that has few connections. Defaults to
+            RAFTCOORD_STANDBY (`true` or `false`), then to True.
 
     Raises:
         Malformed: an argument is invalid, or a PEM file cannot be used.
@@ -112,6 +115,7 @@ class Client(Forkable, Handle):
         name: str | None = None,
         request_timeout: Duration | None = None,
         cluster: str | None = None,
+        standby: bool | None = None,
     ) -> None:
         retry_timeout = parse_retry_timeout(retry_timeout, patience)
         self._core = Core(
@@ -124,6 +128,7 @@ class Client(Forkable, Handle):
             name=name,
             request_timeout=request_timeout,
             cluster=cluster,
+            standby=standby,
         )
 
     def _label(self) -> str:

@@ -9,12 +9,13 @@ from chaos.simulation.clients.library import VirtualClient
 from chaos.simulation.clients.streams import Connector
 from chaos.simulation.cluster.members import HTTP_PORT
 from chaos.simulation.faults.clients import make_standbys_stale
-from raftcoord.client import Misused
+from raftcoord.client import Client, Misused
 from raftcoord.client.transport import standby
 from raftcoord.client.transport.nodes import AVOID_FOR
 from raftcoord.client.transport.quiet_socket import QuietSocket
 from raftcoord.client.transport.stream import HEARTBEAT
 from raftcoord.consensus.rules.liveness import outage_time, smallest_ttl
+from raftcoord.errors import Malformed
 from raftcoord.server.routes import status
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
@@ -92,6 +93,28 @@ def test_short_lived_client_opens_no_standby(scene, monkeypatch):
     scene.run(standby.FIRST_DELAY[0] - 1)
     assert not standbys(scene)
     scene.world.until(lambda: standbys(scene), standby.FIRST_DELAY[1], "a standby")
+
+
+@pytest.mark.parametrize(
+    ("argument", "variable", "is_kept"),
+    [(False, "true", False), (None, "Off", False), (True, "false", True), (None, "", True)],
+)
+def test_standbys_can_be_turned_off(scene, monkeypatch, argument, variable, is_kept):
+    monkeypatch.setenv("RAFTCOORD_STANDBY", variable)
+    scene.clients["holder"] = VirtualClient(
+        [port_of(scene, scene.world.leader())], standby=argument
+    )
+    hold(scene)
+    scene.run(HEARTBEAT + 1)
+    assert bool(standbys(scene)) == is_kept
+
+
+def test_invalid_standby_setting_is_rejected(monkeypatch):
+    with pytest.raises(Malformed, match="str"):
+        Client("127.0.0.1:1", standby="off")
+    monkeypatch.setenv("RAFTCOORD_STANDBY", "never")
+    with pytest.raises(Malformed, match=r"RAFTCOORD_STANDBY.*never"):
+        Client("127.0.0.1:1")
 
 
 def test_unused_standby_sends_no_pings_and_stays_open(scene, opened, monkeypatch):
