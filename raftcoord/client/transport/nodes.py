@@ -283,7 +283,7 @@ class Nodes:
         jitter.shuffle(urls)
         if self._leader_url is not None:
             urls.insert(0, self._leader_url)
-        urls += self._fallback_urls
+        urls += [url for url in self._fallback_urls if url not in urls]
         return sorted(urls, key=lambda url: self._avoided_until.get(url, 0.0))
 
     async def _take_standby(self) -> Connected:
