@@ -48,8 +48,18 @@ def exported(module: Any) -> list[str]:
     ]
 
 
-def describe_parameters(path: str, function: Any) -> Iterator[str]:
-    """Yield each way in which a caller can pass or omit an argument."""
+def kind_of(function: Any) -> str:
+    """Return the kind by which libraries such as tenacity decide how to call a function."""
+    if inspect.iscoroutinefunction(function):
+        return "a coroutine function"
+    if inspect.isasyncgenfunction(function):
+        return "an asynchronous generator function"
+    return "a generator function" if inspect.isgeneratorfunction(function) else "a plain function"
+
+
+def describe_function(path: str, function: Any) -> Iterator[str]:
+    """Yield a function's kind, and each way in which a caller can pass or omit an argument."""
+    yield f"{path} is {kind_of(function)}"
     for position, parameter in enumerate(inspect.signature(function).parameters.values()):
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             yield f"{path}({parameter.kind.description})"
@@ -72,11 +82,11 @@ def describe_members(path: str, base: type) -> Iterator[str]:
         if name == "__init__":
             fields += re.findall(r"self\.(\w+)(?:: .*)? = ", inspect.getsource(function))
             if not HANDLES.fullmatch(path.rpartition(".")[2]):
-                yield from describe_parameters(path, function)
+                yield from describe_function(path, function)
         elif name.endswith("__"):
-            yield f"{path}.{name}"
+            yield f"{path}.{name} is {kind_of(function)}"
         elif not name.startswith("_"):
-            yield from describe_parameters(f"{path}.{name}", function)
+            yield from describe_function(f"{path}.{name}", function)
     yield from (f"{path}.{name}" for name in fields if not name.startswith("_"))
 
 
@@ -86,7 +96,7 @@ def describe(module: Any) -> Iterator[str]:
         path, value = f"{module.__name__}.{name}", getattr(module, name)
         yield path
         if inspect.isfunction(value):
-            yield from describe_parameters(path, value)
+            yield from describe_function(path, value)
         elif inspect.isclass(value):
             for base in value.__mro__:
                 if base.__module__.startswith("raftcoord"):

@@ -1,6 +1,7 @@
 """Programs written for a released build find every name, method and argument they use."""
 
 import os
+import re
 import subprocess
 import sys
 from functools import cache
@@ -11,7 +12,17 @@ import pytest
 
 import raftcoord.client
 from tests.client import public_api
-from tests.released import ROOT, Release, each_release, released_build
+from tests.released import ROOT, V0_5_0, Release, each_release, released_build
+
+OTHER_KINDS = re.compile(
+    r".*\.Async(Lock|Acquirable|Taking)\.(acquire|try_lock|extend|release) is a plain function"
+    r"|raftcoord\.hashring\.(moved|owned) is a generator function"
+)
+"""Kinds on which the releases disagree, so that those of 0.5.0 count.
+
+On Python 3.11, 0.6.0 hides that the methods of `AsyncLock` are coroutine functions. Since 0.2.0,
+`moved` and `owned` return other iterators than generators.
+"""
 
 
 @cache
@@ -32,12 +43,15 @@ def api_of(tree: Path) -> set[str]:
 def test_the_released_api_still_exists(release: Release) -> None:
     released = api_of(released_build(release))
     assert released >= {
+        "raftcoord.client.AsyncClient.close is a coroutine function",
         "raftcoord.client.Client(patience=)",
         "raftcoord.client.LockOptions.max_hold",
         "raftcoord.client.aio.rings.AsyncMember.lost",
         "raftcoord.client.sync.words.Transaction.vote(vote is optional)",
         "raftcoord.contrib.tooz.RaftcoordLock.acquire(shared at position 2)",
     }, "the listing is incomplete"
+    if release != V0_5_0:
+        released = {fact for fact in released if not OTHER_KINDS.fullmatch(fact)}
     assert sorted(released - api_of(ROOT)) == []
 
 

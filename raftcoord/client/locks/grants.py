@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from typing import Generic, TypeVar
+from weakref import ref
 
 from raftcoord.client.errors import LockLost
 from raftcoord.client.locks.holds import Hold
@@ -113,6 +114,7 @@ class BaseLock(Handle, Generic[G]):
         self._spec = spec
         self._grants: dict[Hold, G] = {}
         self._entered: dict[Block | Hold, G] = {}
+        self._askers: set[ref[object]] = set()  # see `Hold.is_left_to`
         self._entering = EnteringBlocks()
         self._waits = PendingWaits()
 
@@ -158,7 +160,8 @@ class BaseLock(Handle, Generic[G]):
             is_own = hold.owner == caller.owner or hold.is_of_same_asker(caller)
             if is_own and not hold.is_abandoned():
                 return grant
-        left = [each for each in grants if not each._is_released and each._hold.is_left_to(caller)]
+        held = [grant for grant in grants if not grant._is_released]
+        left = [grant for grant in held if grant._hold.is_left_to(caller, self._askers)]
         if not left:
             return None
         return left[-1] if not to_release and left[-1]._hold.is_of_thread(caller) else left[0]

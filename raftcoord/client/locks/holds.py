@@ -14,6 +14,7 @@ from types import FrameType
 from typing import Any, NamedTuple, TypeGuard, cast
 from weakref import ref
 
+from raftcoord.client.locks.askers import waiters_of
 from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime.interpreter import (
     Block,
@@ -33,7 +34,7 @@ class Caller(NamedTuple):
         runner: its task, or its thread outside a task.
         stack: None in a task and in the main thread, which serve no thread pool.
         job_holds: all holds under this name, if it is the name of a pool's job.
-        asker: the task that has made the call, if `runner` is its helper; see `askers`.
+        asker: the task that waits for the call, if `runner` is its helper; see `askers`.
     """
 
     owner: str
@@ -191,12 +192,27 @@ class Hold:
         if failed.job_holds is not None and failed._runner() is self._runner():
             self._excluded_job = failed.root
 
-    def is_left_to(self, caller: Caller) -> bool:
-        """Return whether another caller may treat the hold as its own: its caller is gone."""
+    def add_asker_to(self, askers: set[ref[object]]) -> None:
+        """Add the task that has asked for this acquire, for as long as it exists."""
+        if _is_task(asker := (self._asker or self._runner)()):
+            askers.add(ref(asker, askers.discard))
+
+    def is_left_to(self, caller: Caller, askers: set[ref[object]]) -> bool:
+        """Return whether another caller may treat the hold as its own: its runner is gone.
+
+        Args:
+            askers: the tasks that have called an acquire of the lock object.
+        """
         if self.process != os.getpid() or self.is_in_generator():
             return False
         if self._have_runners_ended():
             return True
+        if self._asker is not None and self._has_runner_ended():
+            # A task that has asked for the lock itself is another request, and so are its subtasks.
+            runner = caller.runner
+            tasks = (runner, *waiters_of(runner)) if _is_task(runner) else ()
+            request = next((task for task in tasks if ref(task) in askers), None)
+            return request is None or request is self._asker()
         is_excluded = caller.stack is not None and caller.stack.root is self._excluded_job
         return self.is_of_thread(caller) and self.has_caller_finished() and not is_excluded
 

@@ -1,14 +1,14 @@
-"""A grant that a helper task has taken belongs to the task that asked for it."""
+"""A grant that a helper task has taken belongs to the task that awaits it, and its subtasks."""
 
 import asyncio
 import logging
 import sys
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from unittest.mock import create_autospec
 
 import pytest
 
-from raftcoord.client import AsyncLock
+from raftcoord.client import AsyncLock, LockTimeout
 from raftcoord.errors import NotHolder
 from tests.client.virtual import virtual_world
 
@@ -19,35 +19,113 @@ def world():
         yield opened
 
 
-async def is_owner(lock):
-    return lock.owned()
+async def in_gather(call):
+    (result,) = await asyncio.gather(call)
+    return result
 
 
-async def release(lock):
-    return await lock.release()
+async def in_wait(call):
+    (done,), _ = await asyncio.wait([asyncio.create_task(call)])
+    return done.result()
 
 
-@pytest.mark.parametrize("method", ["acquire", "try_lock"])
-def test_other_task_neither_owns_nor_releases_the_grant(world, method):
+def in_eager_task(call):
+    if sys.version_info < (3, 12):
+        return asyncio.create_task(call)
+    return asyncio.eager_task_factory(asyncio.get_running_loop(), call)
+
+
+each_helper = pytest.mark.parametrize(
+    "in_helper",
+    [
+        asyncio.create_task,
+        asyncio.shield,
+        in_gather,
+        in_wait,
+        in_eager_task,
+        lambda call: asyncio.wait_for(asyncio.create_task(call), 5),
+        lambda call: asyncio.wait_for(asyncio.shield(call), 5),
+    ],
+    ids=["task", "shield", "gather", "wait", "eager", "wait_for", "wait_for-shield"],
+)
+
+
+async def clean_up(lock):
+    return lock.owned() and await lock.release()
+
+
+async def fail_and_clean_up(lock):
+    assert await lock.try_lock() is None
+    return await clean_up(lock)
+
+
+@each_helper
+def test_subtasks_of_the_holder_use_its_grant(world, in_helper):
+    async def write(lock):
+        await lock.extend()
+        return lock.token
+
     async def scenario(client):
         lock = client.lock("a")
-        grant = await asyncio.create_task(getattr(lock, method)())
-        assert not await asyncio.create_task(is_owner(lock))
-        with pytest.raises(NotHolder):
-            await asyncio.create_task(release(lock))
-        assert lock.token == grant.token
-        assert await lock.release()
+        grant = await in_helper(lock.acquire())
+        assert await in_helper(write(lock)) == grant.token
+        async with asyncio.TaskGroup() as group:
+            writing = group.create_task(write(lock))
+        assert writing.result() == grant.token
+        assert await in_helper(clean_up(lock))
 
     world.run(scenario)
 
 
-@pytest.mark.parametrize("acquires_in", [asyncio.create_task, lambda call: call])
-def test_helpers_extend_and_release_for_their_asker(world, acquires_in):
+@each_helper
+@pytest.mark.parametrize("wait", [0, 10])
+def test_request_whose_acquire_has_failed_owns_nothing(world, in_helper, wait):
+    async def subtask(lock):
+        await asyncio.sleep(0)  # an eager task starts before the request awaits it
+        return await clean_up(lock)
+
+    async def request(lock):
+        with suppress(LockTimeout, TimeoutError):
+            await in_helper(lock.acquire(wait=wait))
+        assert not await clean_up(lock)
+        assert not await in_helper(subtask(lock))
+        with pytest.raises(NotHolder):
+            await in_helper(lock.release())
+
     async def scenario(client):
         lock = client.lock("a")
-        await acquires_in(lock.acquire())
-        assert await asyncio.shield(lock.extend()) > 0
-        assert await asyncio.shield(lock.release())
+        grant = await in_helper(lock.try_lock())
+        await asyncio.create_task(request(lock))
+        assert lock.token == grant.token
+
+    world.run(scenario)
+
+
+def test_request_that_has_released_does_not_own_the_next_grant(world):
+    async def next_request(lock):
+        await in_gather(lock.acquire())
+        await asyncio.sleep(2)
+        return await lock.release()
+
+    async def scenario(client):
+        lock = client.lock("a")
+        await lock.acquire()
+        following = asyncio.create_task(next_request(lock))
+        await lock.release()
+        await asyncio.sleep(1)
+        assert not await clean_up(lock)
+        assert await following
+
+    world.run(scenario)
+
+
+@each_helper
+def test_helpers_extend_and_release_for_their_asker(world, in_helper):
+    async def scenario(client):
+        lock = client.lock("a")
+        await lock.acquire()
+        assert await in_helper(lock.extend()) > 0
+        assert await in_helper(lock.release())
         assert not await lock.locked()
 
     world.run(scenario)
@@ -116,13 +194,10 @@ async def take_within_limit(lock):
     "taking", [take, take_within_limit, lambda lock: AsyncExitStack().enter_async_context(lock)]
 )
 def test_grant_of_a_coroutine_under_wait_for_belongs_to_the_waiting_task(world, taking):
-    async def clean_up(lock):
-        return lock.owned() and await lock.release()
-
     async def scenario(client):
         lock = client.lock("a")
         await asyncio.wait_for(taking(lock), 5)
-        assert not await asyncio.create_task(clean_up(lock))
+        assert not await asyncio.create_task(fail_and_clean_up(lock))
         assert await asyncio.wait_for(clean_up(lock), 5)
 
     world.run(scenario)
