@@ -9,6 +9,8 @@
 - `raftcoord.commands`: the commands in the log, and their replies.
 """
 
+import atexit
+from contextlib import ExitStack
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -24,6 +26,11 @@ from raftcoord.errors import (
 )
 
 __version__ = "0.7.0"
+
+# The client adds the release of its locks. atexit calls functions in reverse order, and the program
+# may register one that needs its locks before it first uses the client, which is imported lazily.
+_exit_calls = ExitStack()
+atexit.register(_exit_calls.close)
 
 # Without the names from the client, so that `import *` needs only the standard library.
 __all__ = [

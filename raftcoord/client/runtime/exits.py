@@ -17,19 +17,17 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from types import BuiltinFunctionType
 from typing import Any, Final, Protocol
 from weakref import WeakSet
 
+from raftcoord import _exit_calls
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime import waits
-from raftcoord.client.runtime.interpreter import (
-    call_after_exit_functions,
-    call_in_main_thread,
-    is_unhandled,
-)
+from raftcoord.client.runtime.interpreter import call_in_main_thread, is_unhandled
 from raftcoord.system import TERMINATING_SIGNALS
 
 STOP_TIMEOUT: Final = 10.0
@@ -113,14 +111,16 @@ def _releases() -> list[Future[Any]]:
     return [release for release in releases if release is not None]
 
 
-def _at_exit() -> None:
-    """End the ring members while their callbacks still have log files and temporary folders."""
+def _after_children(call: Callable[[], None], priority: int) -> None:
+    """Call a function at exit, once multiprocessing has joined the child processes.
+
+    They may rely on this process's members and locks. A higher priority comes first.
+    """
     util = sys.modules.get("multiprocessing.util")
     if util is None or util.is_exiting():
-        _end_members()
+        call()
     else:
-        # Child processes that multiprocessing will now join may rely on this one's members.
-        util.Finalize(None, _end_members, exitpriority=_AFTER_CHILDREN)
+        util.Finalize(None, call, exitpriority=priority)
 
 
 def _after_exit_functions() -> None:
@@ -210,6 +210,7 @@ def _exit_by_signal(number: int, releases: list[Future[Any]]) -> None:
     os._exit(128 + number)
 
 
-# atexit runs functions in reverse order, so those that the program registers later run first.
-atexit.register(_at_exit)
-call_after_exit_functions(_after_exit_functions)
+# atexit runs functions in reverse order. So ring members end while their callbacks still have the
+# log files and temporary folders of earlier exit functions, and sessions end after them.
+atexit.register(_after_children, _end_members, _AFTER_CHILDREN)
+_exit_calls.callback(_after_children, _after_exit_functions, _AFTER_CHILDREN - 1)

@@ -82,3 +82,42 @@ def test_the_first_signal_ends_the_process_whatever_meets_its_handler(event: str
     command = [sys.executable, "-c", SIGNALLED.format(event=event)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=WAIT_TIMEOUT)
     assert (done.returncode, done.stdout) == (-signal.SIGTERM, "stopping\nreleased\n")
+
+
+WRAPPED_ATEXIT = """
+import atexit
+
+def register(function, *arguments, register=atexit.register, kept=[]):
+    kept.append(function)
+    return register(function, *arguments)
+
+atexit.register = register
+atexit.register(print, "before the package")
+import raftcoord
+atexit.register(print, "before the client")
+from raftcoord.client.runtime import exits
+
+class Owner:
+    def stop_serving(self):
+        pass
+
+    def release_at_exit(self):
+        print("released")
+
+exits.add(owner := Owner())
+"""
+
+
+def test_release_is_an_exit_function_from_the_import_of_the_package() -> None:
+    """A wrapper of `atexit` that keeps its functions must not prevent it."""
+    command = [sys.executable, "-c", WRAPPED_ATEXIT]
+    printed = subprocess.check_output(command, cwd=ROOT, text=True, timeout=WAIT_TIMEOUT)
+    assert printed.splitlines() == ["before the client", "released", "before the package"]
+
+
+def test_release_follows_an_earlier_exit_function_of_multiprocessing() -> None:
+    """That function joins the child processes, which may rely on their parent's locks."""
+    joins = "from multiprocessing import util; util.Finalize(None, print, ['join'], exitpriority=0)"
+    command = [sys.executable, "-c", joins + WRAPPED_ATEXIT]
+    printed = subprocess.check_output(command, cwd=ROOT, text=True, timeout=WAIT_TIMEOUT)
+    assert printed.splitlines()[-2:] == ["join", "released"]

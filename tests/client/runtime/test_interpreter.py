@@ -1,6 +1,7 @@
 """Each answer of the package that inspects the interpreter, and that no other code inspects it."""
 
 import asyncio
+import opcode
 import re
 import subprocess
 import sys
@@ -94,17 +95,25 @@ def test_another_reference_to_a_field_is_noticed() -> None:
     assert not interpreter.has_other_references(fields, "lost")
 
 
-LAST_EXIT = """
-import atexit
-atexit.register(print, "earlier")
-from raftcoord.client.runtime.interpreter import call_after_exit_functions
-call_after_exit_functions(lambda: print("last"))
-atexit.register(print, "later")
+RENAMED_RETURN = """
+import dis, opcode, sys
+opcode.opmap["RENAMED"] = opcode.opmap.pop(sys.argv[1])
+from raftcoord.client.runtime.interpreter import has_raised
+
+def constant():
+    frames.append(sys._getframe())
+
+def variable():
+    frames.append(sys._getframe())
+    return frames
+
+frames = []
+constant(), variable()
+assert not any(map(has_raised, frames))
 """
 
 
-@pytest.mark.parametrize(("end", "output"), [("", "later earlier last"), ("atexit._clear()", "")])
-def test_a_call_follows_all_exit_functions(end: str, output: str) -> None:
+@pytest.mark.parametrize("name", sorted({"RETURN_VALUE", "RETURN_CONST"} & opcode.opmap.keys()))
+def test_a_return_with_an_unknown_opcode_is_no_exception(name: str) -> None:
     root = Path(raftcoord.__file__).parents[1]
-    printed = subprocess.check_output([sys.executable, "-c", LAST_EXIT + end], cwd=root, text=True)
-    assert printed.split() == output.split()
+    subprocess.run([sys.executable, "-c", RENAMED_RETURN, name], cwd=root, check=True)

@@ -13,8 +13,6 @@ know who holds a lock and when that holder is gone, and Python has no public API
   `lost` may still be at work, although it has dropped the grant.
 - **Run this in the main thread** (`call_in_main_thread`). Only that thread may install the handlers
   that release locks on SIGTERM, but any thread may create the first client.
-- **Run this last** (`call_after_exit_functions`). The program's exit functions may need its locks,
-  but `atexit` calls those that were registered earlier after ours.
 - **Which line has called us?** (`program_line`) A warning must name it, and `stacklevel` cannot
   skip a varying number of our frames before Python 3.12.
 
@@ -23,7 +21,6 @@ opaque identity. Each answer is tested on every supported Python; add no further
 """
 
 from raftcoord.client.runtime.interpreter.blocks import Block, EnteringBlocks, tracked_exit
-from raftcoord.client.runtime.interpreter.last_exit import call_after_exit_functions
 from raftcoord.client.runtime.interpreter.main_thread import call_in_main_thread, is_unhandled
 from raftcoord.client.runtime.interpreter.stacks import (
     CallSite,
@@ -41,7 +38,6 @@ __all__ = [
     "CallSite",
     "EnteringBlocks",
     "Stack",
-    "call_after_exit_functions",
     "call_in_main_thread",
     "current_stack",
     "frame_of",

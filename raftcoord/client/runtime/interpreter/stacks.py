@@ -6,6 +6,7 @@ Thread pools have no API for either, and `threading.excepthook` belongs to the p
 import asyncio
 import gc
 import sys
+from contextlib import suppress
 from inspect import CO_GENERATOR
 from opcode import opmap
 from types import FrameType
@@ -115,10 +116,42 @@ def has_finished(frame: FrameType) -> bool:
 
 
 def has_raised(frame: FrameType) -> bool:
-    """Return whether a function has ended with an exception."""
-    return has_finished(frame) and current_opcode(frame) not in _RETURNS
+    """Return whether a function has certainly ended with an exception."""
+    return _SHOWS_RETURNS and has_finished(frame) and current_opcode(frame) not in _RETURNS
 
 
 def current_opcode(frame: FrameType) -> int:
     """Return the operation that a frame is executing, or executed last."""
     return frame.f_code.co_code[frame.f_lasti]
+
+
+def _shows_returns() -> bool:
+    """Return whether `_RETURNS` has the last operation of each way in which a function returns."""
+    frames: list[FrameType] = []
+
+    def returns_nothing() -> None:
+        frames.append(sys._getframe())
+
+    def returns_constant() -> int:
+        frames.append(sys._getframe())
+        return 1
+
+    def returns_variable() -> object:
+        frames.append(sys._getframe())
+        return frames
+
+    async def coroutine() -> None:
+        frames.append(sys._getframe())
+
+    returns_nothing()
+    returns_constant()
+    returns_variable()
+    with suppress(StopIteration):
+        coroutine().send(None)
+    operations = {current_opcode(frame) for frame in frames}
+    frames.clear()  # a cycle of frames would keep the variables of the importing code alive
+    return operations <= _RETURNS
+
+
+_SHOWS_RETURNS: Final = _shows_returns()
+"""False in a Python with other operations, where a job that has returned would lose its lock."""
