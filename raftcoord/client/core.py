@@ -16,6 +16,7 @@ from weakref import finalize
 from raftcoord.client.errors import Misused
 from raftcoord.client.keys.ephemeral import EphemeralKeys
 from raftcoord.client.leases import LeaseManager
+from raftcoord.client.locks.closing import OpenBlocks
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.locks.owners import OwnerNames, parse_client_name
 from raftcoord.client.locks.registry import LockRegistry
@@ -89,6 +90,7 @@ class Core:
         host, process = environment.process()
         self.owners = OwnerNames(self.name, host, process)
         self.registry = LockRegistry()
+        self.blocks = OpenBlocks(self.registry)
         self.background = environment.new_background()
         self._term = ReportedTerm()
         self.connection = self.new_connection()
@@ -112,6 +114,7 @@ class Core:
             self.all_leases,
             self.sweeper.unconfirmed,
             self.members,
+            self.blocks,
             self._rings,
         )
         dropped = finalize(self, self._parts.close_later)
@@ -169,30 +172,43 @@ class Core:
         return self._rings.setdefault(name, RingCache(self.connection, name))
 
     def close(self) -> None:
-        """End the ring members, release everything else, and stop the thread.
+        """End the ring members and open blocks, release everything else, and stop the thread.
 
         Inside a member's block or callback, this returns at once and the rest happens afterwards.
         """
-        stopping = self.stop_serving()
+        stopping = self.stop_work(None)
         closing = self._parts.close_later()
         if closing is not None:
             if self.members.waits_for():
                 return
             with suppress(RaftcoordError, FutureTimeout):
                 if stopping is not None:
-                    self.background.run(self.members.stop())  # refuses to block its own thread
+                    self.background.run(self._parts.stop())  # refuses to block its own thread
                 waits.result(closing, min(CLOSE_GRACE + self.retry_timeout, TIMEOUT_MAX))
         self.background.stop()
 
     async def close_from_loop(self) -> None:
-        """Do the rest of `close` without blocking, once `stop_serving` has completed."""
+        """Do the rest of `close` without blocking, once `stop_work` has completed."""
         if (closing := self._parts.close_later()) is not None:
             with suppress(RaftcoordError, TimeoutError):
                 async with asyncio.timeout(CLOSE_GRACE + self.retry_timeout):
                     await asyncio.wrap_future(closing)
         self.background.stop()
 
-    def stop_serving(self) -> Future[None] | None:
+    def stop_work(self, closer: asyncio.Task[Any] | None) -> Future[Any] | None:
+        """Start ending the ring members and open blocks. Return None if there are none.
+
+        Args:
+            closer: see `OpenBlocks.add_closer`.
+        """
+        self.blocks.add_closer(closer)
+        stopping = self.stop_serving()
+        if (stopping is not None or self.blocks.has_any()) and self.background.is_running:
+            with suppress(Misused):  # another thread has just closed the client
+                return self.background.submit(self._parts.stop())
+        return None
+
+    def stop_serving(self) -> Future[Any] | None:
         """See `exits.SessionOwner`."""
         members = self.members.current()
         if members and self.background.is_running:
@@ -238,6 +254,7 @@ class _Parts(NamedTuple):
     leases: tuple[LeaseManager, ...]
     unconfirmed: UnconfirmedReleases
     members: Memberships
+    blocks: OpenBlocks
     rings: dict[str, RingCache]
 
     def close_later(self) -> Future[None] | None:
@@ -249,8 +266,13 @@ class _Parts(NamedTuple):
                 return closing
         return None
 
+    async def stop(self) -> None:
+        """End the ring members and then the open blocks, within one time limit."""
+        deadline = await self.members.stop()  # first: their blocks and callbacks may rely on locks
+        await self.blocks.end(deadline)
+
     async def _close(self) -> None:
-        await self.members.stop()  # first: their blocks and callbacks may rely on locks
+        await self.stop()
         await self.release()
         for ring in list(self.rings.values()):
             await ring.close()

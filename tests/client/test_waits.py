@@ -18,6 +18,7 @@ A test without a path is in this module.
 | a member's callback, in `drain` | `timeout` | members/test_serving.py |
 | the same, in `close` or at exit | `STOP_TIMEOUT` | members/test_endings.py, programs/ |
 | the same, in `leave` | cancellation only | members/test_endings.py |
+| a lock's block, in `close` | `STOP_TIMEOUT` | locks/test_closing.py |
 | the client's thread, in `close` | `retry_timeout` | `close_gives_up_on_a_blocked_thread` |
 | the same, in a call | a signal, `close` | test_misuse.py, test_faults.py |
 | `raftcoord.simple` | `timeout` | ../simple/test_lock.py, `a_silent_node_ends_a_simple_prepare` |

@@ -104,11 +104,11 @@ class LoopBinding:
     async def close(self) -> None:
         """Close the client; see `Core.close`. Closing continues if the caller is cancelled."""
         core = self.core
-        closing = self._spawn(self._close(core, core.stop_serving()))
+        closing = self._spawn(self._close(core, core.stop_work(asyncio.current_task())))
         if not core.members.waits_for(asyncio.current_task()):
             await asyncio.shield(closing)
 
-    async def _close(self, core: Core, stopping: Future[None] | None) -> None:
+    async def _close(self, core: Core, stopping: Future[Any] | None) -> None:
         if stopping is not None:
             with suppress(Misused):  # another call has closed the client meanwhile
                 await asyncio.wrap_future(stopping)

@@ -117,6 +117,7 @@ class AsyncGrant(BaseGrant):
 
         Raises LockLost if the lock is not held.
         """
+        self._hold.enter()
         self.ensure_held()
         self._scope = _CancelScope()
         return self
@@ -193,6 +194,8 @@ class AsyncAcquirable(BaseLock[G]):
     async def _acquire(self, wait: float, block: Block | None = None, *, enter: bool = False) -> G:
         """See `acquire`. With `enter`, the grant belongs to a block."""
         locker, spec = self._binding.locker, self._spec
+        blocks = self._binding.core.blocks
+        blocks.check_open()
         hold = locker.owners.begin(spec, block)
         try:
             hold.add_asker_to(self._askers)
@@ -203,6 +206,7 @@ class AsyncAcquirable(BaseLock[G]):
             if enter:
                 grant._scope = _CancelScope()
             self._track(grant, enter=enter)
+            blocks.check_open()
             return grant
         except BaseException as error:
             self._entered.pop(block or hold, None)

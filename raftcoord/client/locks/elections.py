@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 from raftcoord import arguments
 from raftcoord.client.errors import LockLost, Unavailable
+from raftcoord.client.locks.closing import CLOSING
 from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.locks.release import path_of
@@ -40,7 +41,7 @@ def should_run_again(term: BaseGrant, error: Exception, *, is_lost: bool, is_don
         is_done: whether the function has returned, so that the error comes from resigning.
     """
     again = isinstance(error, LockLost) if is_done else _is_interruption(term, error, is_lost)
-    if again:
+    if again and term._held.lost != CLOSING:  # then the next campaign raises Misused
         text = "term %d of election %s has ended; running the function in the next term: %s"
         _log.warning(text, term.token, term.name, str(error))
     return again

@@ -146,6 +146,7 @@ class BaseLock(Handle, Generic[G]):
         hold.bind(self, grant)
         grant._held.add_listener(hold, hold.notify_loss)
         if enter:
+            hold.enter()
             self._entered[hold.block or hold] = grant
 
     def _of_caller(self, grants: list[G], *, to_release: bool = False) -> G | None:

@@ -83,6 +83,8 @@ class Hold:
     _lock: ref[Any] | None = None
     _excluded_job: FrameType | None = None
     _asker: ref[asyncio.Task[Any]] | None = None
+    _block_runner: ref[threading.Thread | asyncio.Task[Any]] | None = None
+    _block_thread = 0
 
     def __init__(self, spec: LockSpec, caller: Caller, block: Block | None) -> None:
         self.spec = spec
@@ -108,6 +110,23 @@ class Hold:
         self._grant_parts = type(grant), vars(grant)
         self._grant, self._lock = ref(grant), ref(lock)
         lock._grants[self] = grant
+
+    def enter(self) -> None:
+        """Record that the current thread or task begins a block which will release the lock."""
+        task = None if asyncio._get_running_loop() is None else asyncio.current_task()
+        self._block_thread = threading.get_ident()
+        self._block_runner = ref(task or threading.current_thread())
+
+    def is_in_block_beside(self, closers: set[object]) -> bool:
+        """Return whether a block is open that can end while these tasks and thread ids wait."""
+        runner = None if self._block_runner is None else self._block_runner()
+        if runner is None or self.is_abandoned() or closers & {runner, self._block_thread}:
+            return False
+        if _is_task(runner):
+            return not runner.done() and runner.get_loop().is_running()
+        # A finished job may have left its block to the closer, in an `ExitStack`.
+        is_left = self.block is None and self.has_caller_finished() and not self.is_in_generator()
+        return cast(threading.Thread, runner).is_alive() and not is_left
 
     def notify_loss(self, reason: str) -> None:
         """Tell the grant that the lock is lost."""

@@ -158,6 +158,10 @@ class LockRegistry:
         """Return the owner's lock at this path, if any."""
         return self._held.get((owner, path))
 
+    def held_locks(self) -> list[HeldLock]:
+        """Return the held locks, each once. It takes no mutex, so a signal handler may call it."""
+        return list(dict.fromkeys(self._held.copy().values()))
+
     def add(self, held: HeldLock) -> None:
         with self._lock:
             self._held.update({(held.owner, path): held for path in held.paths})

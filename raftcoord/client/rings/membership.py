@@ -421,11 +421,14 @@ class Memberships:
     def discard(self, member: Membership) -> None:
         self._members.discard(member)
 
-    async def stop(self) -> None:
+    async def stop(self) -> float:
         """End all members, and wait for their blocks and callbacks.
 
         The wait ends `exits.STOP_TIMEOUT` after the first call: a callback may be waiting for the
         client to close. The sessions of such members expire when the client has stopped.
+
+        Returns:
+            That deadline, as a time of the running loop.
         """
         if self._stop_deadline is None:
             self._stop_deadline = asyncio.get_running_loop().time() + exits.STOP_TIMEOUT
@@ -436,6 +439,7 @@ class Memberships:
             async with asyncio.timeout_at(self._stop_deadline):
                 for member in members:
                     await member.has_stopped.wait()
+        return self._stop_deadline
 
     async def wait_until_left(self) -> None:
         """Wait until the members that have stopped have also told the cluster."""

@@ -31,7 +31,7 @@ from raftcoord.client.runtime.interpreter import call_in_main_thread, is_unhandl
 from raftcoord.system import TERMINATING_SIGNALS
 
 STOP_TIMEOUT: Final = 10.0
-"""Seconds that the blocks and callbacks of ring members may delay `close` or the process's end."""
+"""Seconds that ring members may delay the process's end, and they and open blocks `close`."""
 RELEASE_TIMEOUT: Final = 1.5
 """Seconds that the release may delay the end of the process."""
 _AFTER_CHILDREN: Final = -100

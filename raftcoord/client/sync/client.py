@@ -357,8 +357,10 @@ class Client(Forkable, Handle):
     def close(self) -> None:
         """Release everything the client holds, and close its connections.
 
-        Ring members leave first, so this waits up to 10 s for their `serving` blocks and callbacks.
-        Inside one of those it returns at once, and the client closes afterwards.
+        Ring members leave first. Then the locks and terms of other threads' `with` blocks are
+        marked as lost, and new acquires raise `Misused`. This waits up to 10 s in all for those
+        blocks, and for the members' `serving` blocks and callbacks. Inside a member's block or
+        callback it returns at once, and the client closes afterwards.
         """
         self._core.close()
 

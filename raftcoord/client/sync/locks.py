@@ -110,6 +110,7 @@ class Grant(BaseGrant):
 
         Raises LockLost if the lock is not held.
         """
+        self._hold.enter()
         self.ensure_held()
         return self
 
@@ -192,11 +193,13 @@ class Acquirable(Forkable, BaseLock[G]):
                 if wait != math.inf:
                     raise
         core, spec = self._core, self._spec
+        core.blocks.check_open()
         hold = core.owners.begin(spec, block)
         try:
             job = AcquireJob(core.locker, spec, hold.owner, wait, hold, self._waits)
             grant = self._grant_class(core.background.call(job), hold, core, self._options.on_lost)
             self._track(grant, enter=enter)
+            core.blocks.check_open()
             return grant
         except BaseException as error:
             self._entered.pop(block or hold, None)
