@@ -5,6 +5,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from raftcoord import arguments
+from raftcoord.client.errors import Misused
+from raftcoord.client.locks.closing import CLOSING
 from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.options import check_fields
 from raftcoord.errors import Malformed
@@ -16,7 +18,7 @@ Guards = Iterable[Guard] | Guard
 
 
 def parse_guards(guards: Guards | None, *, terms: bool = False) -> list[dict[str, Any]]:
-    """Return one or several guards as the API's objects. Raises Malformed.
+    """Return one or several guards as the API's objects. Raises Malformed, Misused.
 
     Args:
         terms: whether the term of an election is allowed, as it is for keys.
@@ -49,6 +51,9 @@ def _guards(guard: Guard, *, terms: bool) -> list[dict[str, Any]]:
         return [dict(guard)]
     if not isinstance(guard, BaseGrant):
         raise _not_a_guard(guard)
+    if guard._held.lost == CLOSING:
+        # The cluster would accept the guard, and a holder that relies on it would never stop.
+        raise Misused("the client is closed", reason="closed")
     if guard._held.kind != "locks":
         if terms:
             return [{"election": guard.name, "token": guard.token}]

@@ -70,6 +70,8 @@ def test_rival_gets_the_lock_only_after_the_block(driver, holder):
         await driver.until(step.grants[0].lost.is_set)
         with pytest.raises(Misused, match="closed"):
             await driver.call(driver.client.lock("b").acquire())
+        with pytest.raises(Misused, match="closed"):
+            await driver.call(driver.client.keys.put("k", 1, guards=step.grants[0]))
         assert rival.try_lock() is None
         step.may_end = True
         await driver.join(holding)
