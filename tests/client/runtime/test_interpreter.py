@@ -97,7 +97,7 @@ def test_another_reference_to_a_field_is_noticed() -> None:
 
 RENAMED_RETURN = """
 import dis, opcode, sys
-opcode.opmap["RENAMED"] = opcode.opmap.pop(sys.argv[1])
+opcode.opmap = {name: code for name, code in opcode.opmap.items() if name != sys.argv[1]}
 from raftcoord.client.runtime.interpreter import has_raised
 
 def constant():
