@@ -14,6 +14,7 @@ from raftcoord.client.core import Core
 from raftcoord.client.keys.values import KeyEntry
 from raftcoord.client.sync.client import Client
 from raftcoord.client.sync.keys import Keys
+from raftcoord.client.sync.locks import Grant
 from raftcoord.client.transport.addresses import File
 from raftcoord.client.transport.credentials import Credential
 from raftcoord.client.transport.stream import Response
@@ -59,6 +60,27 @@ def blocking_keys(client: Client | AsyncClient) -> Keys:
 def start_reading(keys: Keys, key: str) -> Future[KeyEntry | None]:
     """Start reading a key's entry in the background thread. The result is None if it is absent."""
     return keys._core.background.submit(keys._store.entry(key))
+
+
+def lease_deadline(grant: Grant) -> float:
+    """Return the time until which the grant's session is guaranteed (`clock.now`)."""
+    return grant._held.lease.deadline
+
+
+def is_released_by_force(grant: Grant) -> bool:
+    """Return whether the grant is lost although its session is still alive."""
+    return grant.lost.is_set() and grant._held.lease.end_reason is None
+
+
+def loss_reason(grant: Grant, *, after_stall: str) -> str:
+    """Return why a grant was lost, or `after_stall` if a stall of this process was the cause."""
+    held = grant._held
+    return held.loss_reason() if held.lease.stall_reason() is None else after_stall
+
+
+def omit_stall_warning(grant: Grant) -> None:
+    """Log nothing if a stall ends the grant's session, because the caller reports the loss."""
+    grant._held.lease.logs_stall = False
 
 
 def original_core(client: Client) -> Core:

@@ -106,6 +106,7 @@ class Lease:
         has_lost_cancels: whether a request to cancel a wait got no response, and may yet end one.
         lists_revoked: whether renewal responses list revoked grants.
         newest_revoked: the highest token that they have listed; see `revoke`.
+        logs_stall: whether to log a warning if a stall of this process ends the lease.
     """
 
     def __init__(self, number: int, ttl: float, started: float, *, resumes: bool = False) -> None:
@@ -117,6 +118,7 @@ class Lease:
         self.has_lost_cancels = False
         self.lists_revoked = True
         self.newest_revoked = 0
+        self.logs_stall = True
         self._process = os.getpid()
         self._lock = threading.Lock()
         self._resources: dict[object, tuple[OnLost, int]] = {}
@@ -250,7 +252,8 @@ class Lease:
                 return
             self.end_reason = reason = stall or reason
             resources, self._resources = self._resources, {}
-        if stall and resources:  # ring members rejoin without an exception that could tell it
+        # Ring members rejoin without an exception that could report the stall.
+        if stall and resources and self.logs_stall:
             _log.warning("session %d has expired: %s", self.id, stall)
         for on_lost, _ in resources.values():
             try:

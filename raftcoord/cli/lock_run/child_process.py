@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import logging
 import os
 import secrets
 import shutil
@@ -19,7 +18,7 @@ from raftcoord.cli.lock_run.descendants import Descendants
 from raftcoord.cli.lock_run.terminal import JobControl, Terminal
 from raftcoord.cli.lock_run.watchdog import Watchdog
 from raftcoord.cli.lock_run.witness import BACKGROUND_IO
-from raftcoord.client import Grant
+from raftcoord.client import Grant, extensions
 from raftcoord.client.runtime.clock import now
 
 LOST = 76
@@ -75,7 +74,7 @@ def run_with(
     environment[mark] = "1"
     descendants = Descendants(mark, os.getsid(0))
     job: JobControl | None = None
-    logging.getLogger("raftcoord.client").addFilter(_is_not_about_stall)  # see `_report_loss`
+    extensions.omit_stall_warning(grant)  # its advice is for programs that use the library
 
     def forward(number: int) -> None:
         if number in _ENDING:
@@ -152,20 +151,15 @@ def _first_line(path: str) -> bytes:
 
 def _deadline(grant: Grant) -> float:
     """Return the time at which the command must be killed without a renewal (`clock.now`)."""
-    return grant._held.lease.deadline - KILL_MARGIN
+    return extensions.lease_deadline(grant) - KILL_MARGIN
 
 
 def _report_loss(grant: Grant, consequence: str) -> int:
-    reason = grant._held.loss_reason()
-    if grant._held.lease.stall_reason() is not None:
-        reason = "`lock run` was suspended or stalled for longer than --ttl allows"
+    reason = extensions.loss_reason(
+        grant, after_stall="`lock run` was suspended or stalled for longer than --ttl allows"
+    )
     warn(f"lock {grant.name} was lost ({reason}); {consequence}")
     return LOST
-
-
-def _is_not_about_stall(record: logging.LogRecord) -> bool:
-    """Filter out the client's warning, which is written for programs that use the library."""
-    return record.msg != "session %d has expired: %s"
 
 
 def _watch(
@@ -185,8 +179,7 @@ def _watch(
         if now() - checked_at > STALL:
             patient_until = now() + left / 2  # after `fg`, no renewal has had its chance yet
         checked_at = now()
-        # After a forced release the lock is lost but its session is still alive.
-        is_forced = grant.lost.is_set() and grant._held.lease.end_reason is None
+        is_forced = extensions.is_released_by_force(grant)
         # Renewals are sent every third of the TTL, so with one third left two have failed.
         is_expiring = left < ttl / 3 and now() >= patient_until
         if terminated_at is None and not has_exited and (is_forced or is_expiring):
