@@ -103,7 +103,7 @@ def from_file(document: dict[str, Any], path: str | None) -> dict[str, Setting]:
             key = ACCEPTED_KEYS[name]
             is_text = isinstance(value, str) and key.kind not in TEXTS
             checked = _check(key, key.parse(value) if is_text else value, str(path))
-            if key.kind == "path":
+            if key.kind == "path" and (name, checked) != ("audit.file", "-"):
                 # Paths are relative to the file, not to the working directory.
                 checked = str(Path(str(path)).resolve().parent / checked)
             found[name] = Setting(checked, str(path))

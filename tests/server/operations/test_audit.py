@@ -15,6 +15,7 @@ from cluster.harness.waiting import wait_for
 from raftcoord.commands.access import PutIdentity
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.app import ALL
+from raftcoord.server.config.sources import from_file
 from raftcoord.server.operations.audit.file import AuditFile
 from raftcoord.server.operations.output import line_writer
 from tests.memory import kept_bytes
@@ -240,6 +241,17 @@ def test_a_disk_that_hangs_costs_lines_and_nothing_else(
     assert reported() == file.dropped
     file.close()
     os.close(pipe)
+
+
+def test_a_dash_is_stdout(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    file = AuditFile(from_file({"audit": {"file": "-"}}, "node.toml")["audit.file"].value)
+    file.add(b'"line"')
+    file.close()
+    assert capfd.readouterr().out == '"line"\n'
+    assert not list(tmp_path.iterdir())
 
 
 def test_a_full_disk_drops_lines_until_it_recovers(

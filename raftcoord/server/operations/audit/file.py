@@ -17,14 +17,15 @@ _log = logging.getLogger("raftcoord.audit")
 
 WRITE_DELAY: Final = 0.05
 """Seconds for which lines are collected for one write."""
-STDERR: Final = "/dev/stderr"
+STREAMS: Final = {"-": 1, "/dev/stdout": 1, "/dev/stderr": 2}
+"""The names of standard streams, with their descriptors."""
 
 
 class AuditFile(LineWriter):
     """Writer of audit lines.
 
     Args:
-        path: the file, or `STDERR`.
+        path: the file, or one of `STREAMS`.
 
     Raises:
         ConfigInvalid: the file cannot be opened for writing.
@@ -58,15 +59,16 @@ class AuditFile(LineWriter):
         os.close(old)
 
     def _is_moved(self) -> bool:
-        if self._path == STDERR:
+        if self._path in STREAMS:
             return False
         with suppress(FileNotFoundError):
             return not os.path.samestat(os.stat(self._path), os.fstat(self._descriptor))
         return True
 
     def _open(self) -> int:
-        if self._path == STDERR:
-            return os.dup(2)  # a socket, as under systemd, cannot be opened by name
+        if self._path in STREAMS:
+            # A socket, as under systemd, cannot be opened by name.
+            return os.dup(STREAMS[self._path])
         file = os.open(self._path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             found = os.fstat(file)
