@@ -25,7 +25,7 @@ from raftcoord.cli.lock_run.watchdog import Watchdog
 from raftcoord.client import Client
 from raftcoord.client.runtime.clock import now
 from raftcoord.local.processes import Identity, birth
-from tests.cli.shell import CTRL_Z, Shell
+from tests.cli.shell import CTRL_C, CTRL_Z, Shell
 from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
 from tests.cluster.harness import wait_for
 from tests.platforms import require_linux
@@ -723,6 +723,94 @@ def test_sigint_for_lock_run_alone_spares_the_calling_script(shell: Shell, tmp_p
     _, parent = started_job(shell, f"{sys.executable} {tmp_path}/caller")
     parent.send(signal.SIGINT)
     shell.shows("ended 130")
+
+
+CLEANS_UP = """
+trap 'trap - INT; echo cleans; read _ <&3; echo cleaned; exit 130' INT
+exec 3<>"$1"; echo job-$((1 + 1)) $$ $PPID .; while :; do sleep 0.02; done
+"""
+"""A job whose clean-up waits for a line in a named pipe. A second SIGINT would kill it."""
+IMPATIENT_CALLER = """
+import subprocess, sys
+from raftcoord.client import Client
+
+process = subprocess.Popen(sys.argv[1:])
+try:
+    process.wait()
+except KeyboardInterrupt:
+    process.kill()
+    with Client() as client, client.lock("a", wait=0):
+        print("interrupted after the release", file=sys.stderr)
+"""
+
+
+@pytest.fixture
+def cleaning_job(tmp_path: Path) -> str:
+    (tmp_path / "job").write_text(CLEANS_UP)
+    os.mkfifo(tmp_path / "fifo")
+    return f"sh {tmp_path}/job {tmp_path}/fifo"
+
+
+@pytest.mark.parametrize("redirection", ["", "> >(exec cat)"], ids=["terminal", "pipe"])
+def test_ctrl_c_reaches_the_caller_after_the_clean_up(
+    shell: Shell, tmp_path: Path, cleaning_job: str, redirection: str
+) -> None:
+    require_linux("the sender of a signal")
+    (tmp_path / "caller").write_text(IMPATIENT_CALLER)
+    caller = f"{sys.executable} {tmp_path}/caller"
+    started_job(shell, f"{caller} {RUN} a -- {cleaning_job} {redirection}")
+    shell.type(CTRL_C)
+    shell.shows("cleans")
+    (tmp_path / "fifo").write_text("\n")
+    shell.shows("cleaned")
+    shell.shows("interrupted after the release")
+
+
+@pytest.mark.parametrize("finishes", [True, False])
+def test_an_interrupted_command_has_the_rest_of_the_lease_if_lock_run_is_killed(
+    here: InspectedCluster, tmp_path: Path, cleaning_job: str, finishes: bool
+) -> None:
+    ttl = "600" if finishes else "4"
+    with lock_run(here, "--ttl", ttl, "--", *cleaning_job.split()) as process:
+        assert process.stdout is not None
+        job = Identity.of(int(process.stdout.readline().split()[1]))
+        try:
+            process.send_signal(signal.SIGINT)
+            assert process.stdout.readline() == "cleans\n"
+            process.kill()
+            process.wait()
+            if finishes:
+                with Client(here.address) as rival:
+                    assert rival.lock("a").try_lock() is None
+                assert job.is_alive()
+                (tmp_path / "fifo").write_text("\n")
+                assert process.stdout.readline() == "cleaned\n"
+            wait_for(lambda: not job.is_alive(), "the end of the job", WAIT_TIMEOUT)
+        finally:
+            job.send(signal.SIGKILL)
+
+
+INTERRUPTED_THRICE = """
+import signal
+from raftcoord.cli import main
+from raftcoord.cli.lock_run import child_process
+
+def watch(process, descendants, *_):
+    descendants.signal_group = lambda number: number == signal.SIGINT and print(time)
+    for time in (0.0, 0.1, 0.3):
+        child_process.now = lambda: time
+        signal.raise_signal(signal.SIGINT)
+
+child_process._watch = watch
+main()
+"""
+
+
+def test_a_ctrl_c_that_the_caller_also_forwards_counts_once(here: InspectedCluster) -> None:
+    words = ["lock", "run", "a", "--nodes", here.address, "sleep", "60"]
+    command = [sys.executable, "-c", INTERRUPTED_THRICE, *words]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=WAIT_TIMEOUT)
+    assert done.stdout.split() == ["0.0", "0.3"], done.stderr
 
 
 @pytest.mark.usefixtures("macos")

@@ -26,6 +26,12 @@ FILES = {
     "started": "runs",
     "loop": 'for round in 1 2; do $LOCK "$@"; echo "round $round"; done',
     "pager": 'read line; echo "page $line"; read key </dev/tty; echo "key $key"; echo >fifo',
+    # Like `less`, this pager turns the echo off while `lock run` is still starting.
+    "paged": """
+        mkfifo ready
+        (read _ <ready; $LOCK sh -c 'echo one; read _ <fifo') |
+            (stty -echo </dev/tty; echo >ready; sh pager)""",
+    "catches": "trap : TTIN TTOU; echo Password: >&2; read word; echo got-$word",
     "descriptors": "for n in {3..40}; do [ -e /dev/fd/$n ] && echo $n; done",
     "foreground": "until read -r _ _ _ _ own _ _ fg _ </proc/$$/stat; [ $own = $fg ]; do :; done",
     # `lock run` sends one SIGCONT before it passes the foreground. That could undo an earlier stop.
@@ -61,6 +67,20 @@ HABITS: dict[str, list[tuple[str, str]]] = {
         ("echo | $LOCK timeout --foreground 600 sh ask\n", "Password:"),
         ("secret\n", "got secret"),
     ],
+    "answer with captured output": [
+        ("x=$($LOCK sh -c 'read word; echo got-$word'); echo $x\nsecret\n", "got-secret"),
+    ],
+    "answer to a script without #! with captured output": [
+        ("x=$($LOCK ./catches); echo $x\n", "Password:"),
+        ("secret\n", "got-secret"),
+    ],
+    "answer in a script's pipeline to a command that catches SIGTTIN": [
+        ("sh -c '$LOCK sh catches | cat'\n", "Password:"),
+        ("secret\n", "got-secret"),
+    ],
+    "script reads after a command that cannot be run": [
+        ("sh -c '$LOCK ./absent; read word; echo got-$word'\nsecret\n", "got-secret"),
+    ],
     "password under two locks": [
         ("echo | $LOCK $INNER sh ask\n", "Password:"),
         ("secret\n", "got secret"),
@@ -71,7 +91,7 @@ HABITS: dict[str, list[tuple[str, str]]] = {
         ("secret\n", "got secret"),
     ],
     "pager in a script": [
-        ("sh -c '$LOCK sh -c \"echo one; read _ <fifo\" | sh pager'\n", "page one"),
+        ("sh paged\n", "page one"),
         ("q\n", "key q"),
         ("", f"{PROMPT}0]"),
     ],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import math
 import os
 import secrets
 import shutil
@@ -31,6 +32,9 @@ KILL_MARGIN = 0.5
 """Seconds before the lease expires at which the command is killed."""
 TERM_GRACE = 5.0
 """Seconds between SIGTERM and SIGKILL if an operator released the lock by force."""
+SAME_INTERRUPT = 0.25
+"""Seconds within which a further SIGINT counts as the same Ctrl-C. A caller such as `npm` forwards
+the signal that the terminal has also sent to `lock run`."""
 _NOT_FORWARDED = frozenset((signal.SIGKILL, signal.SIGSTOP, signal.SIGCHLD, *BACKGROUND_IO))
 _ENDING = frozenset((signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM))
 _COERCED_LOCALES = ("C.UTF-8", "C.utf8", "UTF-8")
@@ -74,9 +78,16 @@ def run_with(
     environment[mark] = "1"
     descendants = Descendants(mark, os.getsid(0))
     job: JobControl | None = None
+    interrupted_at = -math.inf
     extensions.omit_stall_warning(grant)  # its advice is for programs that use the library
 
     def forward(number: int) -> None:
+        nonlocal interrupted_at
+        if number == signal.SIGINT:
+            if now() - interrupted_at < SAME_INTERRUPT:
+                return
+            interrupted_at = now()
+            watchdog.allow_clean_up(descendants)
         if number in _ENDING:
             descendants.search()  # while their parents live
         if job is not None:
@@ -89,13 +100,17 @@ def run_with(
     def may_resume() -> bool:
         return grant.remaining() > KILL_MARGIN and not watchdog.has_expired
 
-    # Set up both before starting the command, so that it never runs unprotected.
-    with closing(Watchdog(mark, warn)) as watchdog, _catching_signals() as deliver_to:
+    # Set these up before starting the command, so that it never runs unprotected.
+    with (
+        closing(Watchdog(mark, warn)) as watchdog,
+        _catching_signals() as deliver_to,
+        terminal.shared() if terminal else nullcontext() as prepare,
+    ):
         watchdog.update(_deadline(grant), descendants)
         if not grant.remaining():
             return _report_loss(grant, "the command was not started")
         try:
-            process = _start(command, environment, descriptors)
+            process = _start(command, environment, descriptors, prepare)
         except OSError as error:
             warn(f"{command[0]} cannot be run: {error.strerror}")
             return NOT_EXECUTABLE if isinstance(error, PermissionError) else NOT_FOUND
@@ -131,17 +146,30 @@ def _callers_environment() -> dict[str, str]:
 
 
 def _start(
-    command: Sequence[str], environment: Mapping[str, str], descriptors: Sequence[int]
+    command: Sequence[str],
+    environment: Mapping[str, str],
+    descriptors: Sequence[int],
+    prepare: Callable[[], None] | None,
 ) -> subprocess.Popen[bytes]:
-    """Start a command. Like execvp(3), give a script without `#!` to the shell."""
+    """Start a command. Like execvp(3), give a script without `#!` to the shell.
+
+    Args:
+        prepare: runs in the child before exec. It must take no lock that a thread could hold.
+    """
     try:
-        return subprocess.Popen(command, env=environment, pass_fds=descriptors, process_group=0)
+        return subprocess.Popen(
+            command,
+            env=environment,
+            pass_fds=descriptors,
+            process_group=0,
+            preexec_fn=prepare,  # noqa: PLW1509
+        )
     except OSError as error:
         script = shutil.which(command[0]) if error.errno == errno.ENOEXEC else None
         # As shells do, take a null byte in the first line for a program of another platform.
         if script is None or b"\0" in _first_line(script):
             raise
-    return _start(["/bin/sh", "--", script, *command[1:]], environment, descriptors)
+    return _start(["/bin/sh", "--", script, *command[1:]], environment, descriptors, prepare)
 
 
 def _first_line(path: str) -> bytes:

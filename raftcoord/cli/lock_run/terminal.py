@@ -6,11 +6,14 @@ and the command would get each signal twice, once forwarded.
 
 Only the foreground group may use the terminal, and only that group gets Ctrl-C and Ctrl-Z. So:
 
+- A command whose input is the terminal starts in the foreground; see `_starts_in_foreground`.
 - The kernel stops a group that uses the terminal from the background. If the other group has the
   foreground, `lock run` swaps it, and the stopped group tries again.
 - When one group is suspended, `lock run` suspends the other, and later resumes both.
-- Ctrl-C and Ctrl-\\ in the command's group are repeated in the caller's. The other direction is
-  forwarding.
+- Ctrl-C and Ctrl-\\ in the command's group are repeated in the caller's, but only after the command
+  has ended and the lock is released. A caller may react by killing `lock run`, as Python's
+  `subprocess.run` does after 0.25 s, or by sending it the signal again. Either would interrupt the
+  command's clean-up. The other direction is forwarding.
 - A shell ends a loop after Ctrl-C only if its child *dies* of SIGINT. It takes an exit status of
   130 as a sign that the child has handled the key (bash(1), "Signals").
 """
@@ -21,8 +24,9 @@ import os
 import signal
 import stat
 import subprocess
+import termios
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 
 from raftcoord.cli import INTERRUPTED
 from raftcoord.cli.common import warn
@@ -32,11 +36,18 @@ from raftcoord.local import processes
 
 
 class Terminal:
-    """The controlling terminal, and the caller's process group, which includes this process."""
+    """The controlling terminal, and the caller's process group, which includes this process.
+
+    Attributes:
+        is_for_command: whether the command's group gets the foreground when the job has it.
+        pressed_keys: the signals of the keys that only the command's group has received.
+    """
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self.group = os.getpgrp()
+        self.is_for_command = False
+        self.pressed_keys: set[int] = set()
         self.witness = Witness(only_keys=False)
         self.command_witness = Witness(only_keys=True)
         self.command_witness.join(0)  # until there is a command
@@ -53,6 +64,51 @@ class Terminal:
             with suppress(OSError):
                 os.tcsetpgrp(self._descriptor, target)
         return self.foreground() == target
+
+    @contextmanager
+    def shared(self) -> Iterator[Callable[[], None]]:
+        """Keep this process running while the command may have the foreground.
+
+        Yields the function that the command must call between fork and exec. The parent would pass
+        the foreground too late for a command that reads at once.
+        """
+        self.is_for_command = _starts_in_foreground()
+        passes_foreground = self.is_for_command and self.foreground() == self.group
+        before = {number: signal.signal(number, signal.SIG_IGN) for number in BACKGROUND_IO}
+
+        def restore_signals() -> None:
+            for number, action in before.items():
+                signal.signal(number, action)
+
+        def prepare_command() -> None:
+            if passes_foreground:
+                self._reclaim_from_ended_group()  # a script without `#!` is started twice
+                self.pass_foreground(source=self.group, target=os.getpid())
+            restore_signals()
+
+        try:
+            yield prepare_command
+        finally:
+            if passes_foreground:
+                self._reclaim_from_ended_group()
+            restore_signals()
+
+    def _reclaim_from_ended_group(self) -> None:
+        """Take the foreground back from a command whose exec has failed."""
+        if (group := self.foreground()) is not None:
+            try:
+                os.killpg(group, 0)
+            except ProcessLookupError:
+                self.pass_foreground(source=group, target=self.group)
+            except PermissionError:
+                pass
+
+    def repeat_keys(self) -> None:
+        """Send the signals of `pressed_keys` to the caller's group."""
+        for key in self.pressed_keys:
+            for number in (KEY_NOTICE, key):
+                with _handling(number, signal.SIG_IGN):
+                    os.killpg(self.group, number)
 
 
 @contextmanager
@@ -74,6 +130,7 @@ def controlling_terminal() -> Iterator[Terminal | None]:
         raise
     finally:
         terminal.command_witness.close()
+        terminal.repeat_keys()
         terminal.witness.close()
         os.close(descriptor)
         if is_interrupted and signal.SIGINT in terminal.witness.received():
@@ -83,6 +140,8 @@ def controlling_terminal() -> Iterator[Terminal | None]:
 
 class JobControl:
     """The sharing of the terminal between the caller's group and that of a running command.
+
+    Use it within `Terminal.shared`.
 
     Args:
         may_resume: returns whether the command still has its lock, and is not due to be killed.
@@ -99,31 +158,26 @@ class JobControl:
         self._process = process
         self._descendants = descendants
         self._may_resume = may_resume
-        self._wants_foreground = _has_terminal_to_itself()
         self._command_stop: int | None = None  # the signal, while the command is stopped
         self._was_group_stopped = False
         self._must_stop = False  # whether this process has caught a SIGTSTP
         self._witness = terminal.command_witness
-        self._cleanup = ExitStack()
 
     def __enter__(self) -> JobControl:
         self._witness.join(self._process.pid)
-        for number in BACKGROUND_IO:  # not earlier, or the command would ignore them too
-            self._cleanup.enter_context(_handling(number, signal.SIG_IGN))
         self._poll_command()
-        if self._command_stop in (None, *BACKGROUND_IO) and self._may_resume():
-            # A process that used the terminal before the witness was there has to try again.
+        # A process that used the terminal from the background before the witness was there has to
+        # try again. In the foreground, SIGCONT could only undo a Ctrl-Z.
+        is_in_background = self._terminal.foreground() != self._process.pid
+        if is_in_background and self._command_stop in (None, *BACKGROUND_IO) and self._may_resume():
             self._descendants.signal_group(signal.SIGCONT)
-        if self._wants_foreground:  # only now, or that SIGCONT could undo a Ctrl-Z
-            self._give_foreground()
         return self
 
     def __exit__(self, *error: object) -> None:
-        with self._cleanup:
-            self._witness.close()
-            self._repeat_keys()
-            if self._take_foreground() and self._terminal.witness.stop_signal() in BACKGROUND_IO:
-                os.killpg(self._terminal.group, signal.SIGCONT)
+        self._witness.close()
+        self._note_keys()
+        if self._take_foreground() and self._terminal.witness.stop_signal() in BACKGROUND_IO:
+            os.killpg(self._terminal.group, signal.SIGCONT)
 
     def note_forwarded(self, number: int) -> None:
         """Record a signal that this process has caught, before it is forwarded."""
@@ -132,7 +186,7 @@ class JobControl:
 
     def follow(self) -> None:
         """React to the signals that either group has received since the last call."""
-        was_key_pressed = self._repeat_keys()
+        was_key_pressed = self._note_keys()
         self._poll_command()
         if self._must_stop:
             # If the signal was for the whole group, the other members have stopped already.
@@ -147,7 +201,7 @@ class JobControl:
     def _follow_command(self) -> None:
         stop = self._witness.stop_signal()
         if stop in BACKGROUND_IO:
-            self._wants_foreground = True
+            self._terminal.is_for_command = True
             if self._give_foreground():
                 self._descendants.signal_group(signal.SIGCONT)
             elif _is_orphaned(self._terminal.group):
@@ -173,7 +227,7 @@ class JobControl:
     def _follow_caller(self) -> None:
         stop = self._terminal.witness.stop_signal()
         if stop in BACKGROUND_IO:
-            self._wants_foreground = False
+            self._terminal.is_for_command = False
             if self._take_foreground():
                 with _handling(signal.SIGCONT, signal.SIG_DFL):
                     os.killpg(self._terminal.group, signal.SIGCONT)
@@ -200,18 +254,15 @@ class JobControl:
         self._was_group_stopped = False
         self._terminal.witness.resume()
         if self._may_resume():
-            if self._wants_foreground:
+            if self._terminal.is_for_command:
                 self._give_foreground()
             self._descendants.signal_others(signal.SIGCONT)
             self._descendants.signal_group(signal.SIGCONT)
 
-    def _repeat_keys(self) -> bool:
-        """Repeat the command's keys in the caller's group. Return whether there were any."""
+    def _note_keys(self) -> bool:
+        """Record the keys that have reached the command. Return whether there are new ones."""
         keys = self._witness.received()
-        for key in keys:
-            for number in (KEY_NOTICE, key):
-                with _handling(number, signal.SIG_IGN):
-                    os.killpg(self._terminal.group, number)
+        self._terminal.pressed_keys.update(keys)
         return bool(keys)
 
     def _poll_command(self) -> None:
@@ -238,15 +289,28 @@ def _handling(number: int, action: signal.Handlers) -> Iterator[None]:
         signal.signal(number, before)
 
 
-def _has_terminal_to_itself() -> bool:
+def _starts_in_foreground() -> bool:
     """Return whether the command should get the foreground before it asks.
 
-    Programs such as `git` show progress only there. But the rest of a pipeline may need the
-    terminal, and so may a script that has started `lock run` with `&`, which redirects its input.
+    Not every command can ask: `openssl` catches SIGTTOU, and within `$(...)` bash ignores SIGTTIN,
+    so their prompts fail in the background. And `git` shows progress only in the foreground. But
+    the rest of a pipeline may need the terminal, and so may a script that has started `lock run`
+    with `&`, which redirects its input.
     """
     modes = [os.fstat(stream).st_mode for stream in range(3)]
     is_in_pipeline = any(stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode) for mode in modes)
-    return not is_in_pipeline and (os.isatty(0) or os.getpgrp() == os.getpid())
+    if not os.isatty(0):
+        return not is_in_pipeline and os.getpgrp() == os.getpid()
+    return not (is_in_pipeline and _is_terminal_in_use())
+
+
+def _is_terminal_in_use() -> bool:
+    """Return whether a pager or a password prompt has turned off the echo of the input."""
+    try:
+        _, _, _, local_modes, *_ = termios.tcgetattr(0)
+    except termios.error:  # the terminal has hung up
+        return False
+    return not local_modes & termios.ECHO
 
 
 def _is_orphaned(group: int) -> bool:
