@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import os
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -86,6 +87,13 @@ def _folder(text: str) -> Path:
     if not text:
         raise ValueError("an empty name is not a folder")
     return Path(text)
+
+
+def _backup(text: str) -> Path:
+    """Return the real path of a file: a detached supervisor has other descriptors."""
+    if text == "-" or (os.path.exists(text) and not os.path.isfile(text)):
+        raise ValueError(f"{text} is not a regular file; save the backup to one first")
+    return Path(os.path.realpath(text))
 
 
 def _node(text: str) -> int:
@@ -242,7 +250,9 @@ COMMANDS = {
             Parameter("--no-restart", "do not restart nodes that die"),
             Parameter("--port", "the first node's port (default: 8080)", _port, "PORT"),
             Parameter("--nodes", "how many nodes (default: 3)", _count, "COUNT"),
-            Parameter("--restore", "begin with a backup (raftcoord snapshot save)", Path, "FILE"),
+            Parameter(
+                "--restore", "begin with a backup (raftcoord snapshot save)", _backup, "FILE"
+            ),
             Parameter("--secure", "encrypt everything, with certificates made here"),
             CALLBACKS,
             Parameter("--report", None, _integer),
