@@ -96,7 +96,7 @@ def _init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -
         raise ConfigInvalid(text, field="certs") from error
     for name in (*nodes, *clients):
         for file in (folder / f"{name}.pem", folder / f"{name}.key"):
-            if file.exists():
+            if os.path.lexists(file):
                 raise ConfigInvalid(f"{file} already exists and was not changed", field="folder")
     others = _existing_nodes(folder, nodes)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -126,7 +126,7 @@ def _existing_nodes(folder: Path, nodes: Names) -> list[str]:
     from raftcoord.cli.authority import dns_names
 
     others = []
-    for file in sorted(folder.glob("*.pem")):
+    for file in sorted(filter(Path.is_file, folder.glob("*.pem"))):
         names, other = dns_names(file.read_bytes()), file.stem
         if other not in names:
             continue  # a client or CA certificate
@@ -150,7 +150,7 @@ def _write_pair(folder: Path, name: str, made: tuple[bytes, bytes]) -> None:
 def _authority(kind: type[Authority], folder: Path, now: datetime) -> Authority:
     """Load the folder's CA, creating it if there is none."""
     certificate, key = folder / "ca.pem", folder / "ca.key"
-    if certificate.exists() or key.exists():
+    if os.path.lexists(certificate) or os.path.lexists(key):
         try:
             return kind.read(certificate.read_bytes(), key.read_bytes())
         except (ValueError, TypeError) as error:

@@ -5,17 +5,19 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
+import tempfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack
 from functools import partial
 from hashlib import blake2b
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, NamedTuple
 
 import aiohttp
 import click
 
 from raftcoord import system
-from raftcoord.cli.backups import pruning
+from raftcoord.cli.backups import files, pruning
 from raftcoord.cli.backups.hazards import ancestors, hazards, snapshot_hazards
 from raftcoord.cli.common import (
     AS_JSON,
@@ -66,7 +68,16 @@ CONNECT_TIMEOUT: Final = 3.0
 BACKUP: Final = "application/octet-stream"
 READ_TIMEOUT: Final = 60.0
 """Seconds to wait for data: a node serializes its state before it sends the first byte."""
-_FILE = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+# A string, because `Path` would turn the file ./- into -.
+_FILE = click.argument("file", type=click.Path(dir_okay=False, readable=False, allow_dash=True))
+
+
+class _Downloaded(NamedTuple):
+    """A verified backup, and the URL of the node that has sent it."""
+
+    backup: Backup
+    revision: int
+    url: str
 
 
 @click.group()
@@ -88,30 +99,84 @@ def snapshot() -> None:
 @NODES
 @tls_options
 @AS_JSON
-def save(file: Path, max_age: float | None, nodes: str, ca: str | None, as_json: bool) -> None:
+def save(file: str, max_age: float | None, nodes: str, ca: str | None, as_json: bool) -> None:
     """Save a backup to FILE.
 
     The backup contains all previously acknowledged writes; any node can provide it. FILE is
-    replaced atomically after the backup has been verified. The cluster then records the time.
+    replaced atomically after the backup has been verified. The cluster then records the time. If
+    FILE is a link, its target is replaced.
+
+    FILE may also be a pipe, a device, or - for stdout. The backup is then verified in $TMPDIR
+    first. The cluster records it only if it goes to a file, as with `- > FILE`: the reader of a
+    pipe may still fail to store it.
     """
     require_posix()
-    if max_age is not None and file.suffix != pruning.SUFFIX:
+    is_stored = True
+    used_outputs: set[int] = set()
+    try:
+        if max_age is not None:
+            _require_prunable(file)
+        if files.is_stream(file):
+            # Opened first, so that the reader of a named pipe also ends if the download fails.
+            with files.open_stream(file, writes=True) as stream:
+                used_outputs = files.outputs_into(stream)
+                saved, is_stored = _save_to_stream(stream, parse_addresses(nodes), ca)
+        else:
+            saved = _save_to_file(Path(file).resolve(), parse_addresses(nodes), ca, max_age)
+    except RaftcoordError as error:
+        fail(error)
+    except OSError as error:  # also a closed pipe, which other commands take for success
+        fail(ConfigInvalid(f"{file} cannot be written: {error.strerror}", field="file"))
+    with files.printing_without(used_outputs):
+        if is_stored:
+            _record(saved.url, ca, saved.backup.meta.cluster)
+        else:
+            warn(
+                "the cluster does not record a backup that goes to a pipe or device; once it is"
+                " stored, send POST /v1/snapshot/saved"
+            )
+        _show(file, saved.backup, saved.revision, {}, as_json)
+
+
+def _require_prunable(file: str) -> None:
+    """Raise UsageError unless a later --prune would delete the backup that is saved to `file`."""
+    path = Path(file)
+    if files.is_stream(file) or path.resolve().parent != path.parent.resolve():
+        raise click.UsageError(f"--prune needs a file, but {file} is a stream or links elsewhere")
+    if path.suffix != pruning.SUFFIX:
         raise click.UsageError(
             f"--prune would never delete {file}: end its name with {pruning.SUFFIX}"
         )
+
+
+def _save_to_file(
+    file: Path, urls: tuple[str, ...], ca: str | None, max_age: float | None
+) -> _Downloaded:
     temporary = file.with_name(f"{file.name}.{os.getpid()}.part")
     try:
-        found, revision, url = _from_any(parse_addresses(nodes), ca, temporary, max_age)
+        saved = _from_any(urls, ca, temporary, max_age)
         os.replace(temporary, file)
         _sync_folder(file.parent)
-    except RaftcoordError as error:
-        fail(error)
-    except OSError as error:
-        fail(ConfigInvalid(f"{file} cannot be written: {error.strerror}", field="file"))
     finally:
         temporary.unlink(missing_ok=True)
-    _record(url, ca, found.meta.cluster)
-    _show(file, found, revision, {}, as_json)
+    return saved
+
+
+def _save_to_stream(
+    stream: BinaryIO, urls: tuple[str, ...], ca: str | None
+) -> tuple[_Downloaded, bool]:
+    """Write a backup into a stream. Return it, and whether it is stored durably."""
+    with ExitStack() as opened:
+        try:
+            # The folder is deleted before the copy, so that a killed copy leaves no data behind.
+            with tempfile.TemporaryDirectory() as folder:
+                temporary = Path(folder, "backup")
+                saved = _from_any(urls, ca, temporary, max_age=None)
+                backup = opened.enter_context(temporary.open("rb"))
+        except OSError as error:
+            text = f"the backup cannot be verified in $TMPDIR: {error.strerror}; set another folder"
+            raise ConfigInvalid(text, field="file") from error
+        return saved, files.deliver(backup, stream)
 
 
 def _record(url: str, ca: str | None, cluster: str) -> None:
@@ -128,8 +193,11 @@ def _record(url: str, ca: str | None, cluster: str) -> None:
 @snapshot.command("show")
 @_FILE
 @AS_JSON
-def show_(file: Path, as_json: bool) -> None:
-    """Verify the backup in FILE and summarize its contents."""
+def show_(file: str, as_json: bool) -> None:
+    """Verify the backup in FILE and summarize its contents.
+
+    FILE may be a pipe, or - for stdin; it is then copied to $TMPDIR.
+    """
     require_posix()
     machine = Machine()
     try:
@@ -159,13 +227,15 @@ def _counts(machine: Machine) -> dict[str, int]:
 @click.option("--dev", metavar="FOLDER", help="Create the data for `serve --dev --data FOLDER`.")
 @PLAINTEXT
 @SINCE
-def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, ...]) -> None:
+def restore(file: str, config: str | None, dev: str | None, since: tuple[str, ...]) -> None:
     """Create a member's initial data from the backup in FILE.
 
     Run this once for every member of the new cluster, each with its own configuration, then start
     the members as usual. The new cluster has no lock holders or sessions. Its tokens, versions, ids
     and revisions are far above any that the old cluster issued. Its first leader also raises
     tokens and versions by its wall clock, above those of earlier restores; see also --after.
+
+    FILE may be a pipe, or - for stdin; it is then copied to $TMPDIR.
     """
     require_posix()
     try:
@@ -181,7 +251,10 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
                 field="cluster.name",
             )
         require_new_name(settings.cluster, since)
-        lines = [*hazards(successor, former, since, settings), *snapshot_hazards(file, successor)]
+        lines = [
+            *hazards(successor, former, since, settings),
+            *snapshot_hazards(Path(file).resolve(), successor),
+        ]
         counts = ", ".join(f"{kind} {count}" for kind, count in _counts(successor).items())
         first = successor.found_after((former, *since))
         backups.make_data(
@@ -207,12 +280,17 @@ def restore(file: Path, config: str | None, dev: str | None, since: tuple[str, .
         echo(line)
 
 
-def _read(file: Path, take: Callable[[Iterable[bytes]], object]) -> Backup:
+def _read(file: str, take: Callable[[Iterable[bytes]], object]) -> Backup:
+    path = file
     try:
-        return backups.read(str(file), take)
+        with files.seekable(file) as path:
+            return backups.read(path, take)
+    except RaftcoordError as error:
+        error.detail = error.detail.replace(path, file)  # the operator does not know the copy
+        raise
     except OSError as error:
         text = f"{file} cannot be read: {error.strerror}"
-        raise DataMissing(text, file=str(file)) from error
+        raise DataMissing(text, file=file) from error
 
 
 def _settings(config: str | None, dev: str | None) -> Config:
@@ -230,10 +308,10 @@ def _birth(settings: Config, found: Backup, since: Sequence[str]) -> int:
 
 
 def _show(
-    file: Path, found: Backup, revision: int, contents: Mapping[str, object], as_json: bool
+    file: str, found: Backup, revision: int, contents: Mapping[str, object], as_json: bool
 ) -> None:
     record = {
-        "file": str(file),
+        "file": str(Path(file)),
         "cluster": found.meta.cluster,
         "revision": revision,
         "bytes": found.size,
@@ -244,8 +322,8 @@ def _show(
 
 def _from_any(
     urls: tuple[str, ...], ca: str | None, file: Path, max_age: float | None
-) -> tuple[Backup, int, str]:
-    """Return the first complete backup that a node sends, its revision, and the node's URL.
+) -> _Downloaded:
+    """Download the first complete backup that a node sends into `file`.
 
     Args:
         max_age: as for `pruning.prune`; None deletes nothing.
@@ -263,7 +341,7 @@ def _from_any(
             asyncio.run(_download(url, tls, expected, file, max_age))
             found = backups.read(str(file), lambda chunks: revisions.append(revision_of(chunks)))
             require_cluster(expected, url, {"cluster": found.meta.cluster})
-            return found, revisions[-1], url
+            return _Downloaded(found, revisions[-1], url)
         except RaftcoordError as error:
             errors.append(error)
         except (aiohttp.ClientError, TimeoutError, ValueError, NotFromNode) as error:

@@ -94,3 +94,10 @@ def test_invalid_names_are_rejected(tmp_path: Path, arguments: list[str], messag
     assert refused.exit_code == 78
     assert message in refused.output
     assert not (tmp_path / "tls").exists()
+
+
+@pytest.mark.parametrize("name", ["n1.pem", "ca.key"])
+def test_a_dangling_link_leaves_no_half_of_a_pair(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).symlink_to("absent")
+    assert init(tmp_path, "--node", "n1").exit_code == 78
+    assert [file.name for file in tmp_path.iterdir()] == [name]
