@@ -704,16 +704,31 @@ def test_the_watchdogs_sigstop_is_not_taken_for_ctrl_z(monkeypatch: pytest.Monke
     terminal.pass_foreground.assert_not_called()
 
 
-@pytest.mark.parametrize(("stop", "resumes"), [(signal.SIGSTOP, False), (signal.SIGTTIN, True)])
-def test_command_that_has_stopped_at_its_start_resumes_only_for_the_terminal(
-    monkeypatch: pytest.MonkeyPatch, stop: int, resumes: bool
-) -> None:
-    terminal, descendants = Mock(), Mock()
-    terminal.command_witness.received.return_value = set()
-    monkeypatch.setattr(os, "waitpid", Mock(return_value=(1, stop << 8 | 0x7F)))
-    with JobControl(terminal, Mock(), descendants, may_resume=lambda: True):
-        sent = [call.args for call in descendants.signal_group.call_args_list]
-    assert sent == ([(signal.SIGCONT,)] if resumes else [])
+WAITS_FOR_EXIT = """
+import os
+from raftcoord.cli import main
+from raftcoord.cli.lock_run import child_process
+
+def start(*arguments):
+    process = begin(*arguments)
+    os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+    return process
+
+begin, child_process._start = child_process._start, start
+main()
+"""
+"""`raftcoord`, which gets no processor between the start of its command and the end."""
+
+
+def test_the_command_gets_input_and_keys_from_its_start(shell: Shell, tmp_path: Path) -> None:
+    require_linux("the sender of a signal")
+    (tmp_path / "program").write_text(WAITS_FOR_EXIT)
+    run = f"{sys.executable} {tmp_path}/program lock run a"
+    job = "sh -c 'read x; echo got-$x; exec sleep 600'"
+    shell.type(f"PS1='status-$? '; for round in 1 2; do {run} {job}; done\nword\n")
+    shell.shows("got-word")
+    shell.type(CTRL_C)
+    shell.shows("status-130")
 
 
 def test_sigint_for_lock_run_alone_spares_the_calling_script(shell: Shell, tmp_path: Path) -> None:

@@ -22,9 +22,11 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import stat
 import subprocess
 import termios
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
@@ -69,39 +71,47 @@ class Terminal:
     def shared(self) -> Iterator[Callable[[], None]]:
         """Keep this process running while the command may have the foreground.
 
-        Yields the function that the command must call between fork and exec. The parent would pass
-        the foreground too late for a command that reads at once.
+        Yields the function that the command must call between fork and exec. It waits until the
+        command's group has its witness and the foreground; after exec, a read or a key could come
+        first. Only this process can move the witness, and it needs a thread, because `Popen` blocks
+        until exec.
         """
         self.is_for_command = _starts_in_foreground()
-        passes_foreground = self.is_for_command and self.foreground() == self.group
         before = {number: signal.signal(number, signal.SIG_IGN) for number in BACKGROUND_IO}
+        parent, child = socket.socketpair()
 
         def restore_signals() -> None:
             for number, action in before.items():
                 signal.signal(number, action)
 
         def prepare_command() -> None:
-            if passes_foreground:
-                self._reclaim_from_ended_group()  # a script without `#!` is started twice
-                self.pass_foreground(source=self.group, target=os.getpid())
+            parent.close()
+            child.send(b"%d" % os.getpid())
+            if not child.recv(1):
+                os._exit(1)  # `lock run` has died
             restore_signals()
 
+        thread = threading.Thread(target=self._set_up_groups, args=(parent,), daemon=True)
+        thread.start()
         try:
             yield prepare_command
         finally:
-            if passes_foreground:
-                self._reclaim_from_ended_group()
+            child.close()
+            thread.join()
             restore_signals()
 
-    def _reclaim_from_ended_group(self) -> None:
-        """Take the foreground back from a command whose exec has failed."""
-        if (group := self.foreground()) is not None:
-            try:
-                os.killpg(group, 0)
-            except ProcessLookupError:
-                self.pass_foreground(source=group, target=self.group)
-            except PermissionError:
-                pass
+    def _set_up_groups(self, commands: socket.socket) -> None:
+        """Serve each attempt to start the command: a script without `#!` needs two."""
+        with commands:
+            request = commands.recv(16)
+            while request:
+                group = int(request)
+                self.command_witness.join(group)
+                if self.is_for_command:
+                    self.pass_foreground(source=self.group, target=group)
+                commands.send(b".")
+                request = commands.recv(16)
+                self.pass_foreground(source=group, target=self.group)  # in case exec has failed
 
     def repeat_keys(self) -> None:
         """Send the signals of `pressed_keys` to the caller's group."""
@@ -164,13 +174,6 @@ class JobControl:
         self._witness = terminal.command_witness
 
     def __enter__(self) -> JobControl:
-        self._witness.join(self._process.pid)
-        self._poll_command()
-        # A process that used the terminal from the background before the witness was there has to
-        # try again. In the foreground, SIGCONT could only undo a Ctrl-Z.
-        is_in_background = self._terminal.foreground() != self._process.pid
-        if is_in_background and self._command_stop in (None, *BACKGROUND_IO) and self._may_resume():
-            self._descendants.signal_group(signal.SIGCONT)
         return self
 
     def __exit__(self, *error: object) -> None:
