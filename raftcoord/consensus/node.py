@@ -565,7 +565,7 @@ class Node:
             self.core.journal_hang = self._hang(waited, before=self.core.journal_hang)
         elif is_suspended:  # the other members and the clients must do without this journal, too
             waited = self._suspended_periods * PERIOD
-            self.core.journal_hang = self._hang(waited, before=self.core.journal_hang)
+            self.core.journal_hang = waited if waited >= HANG else 0.0
         elif waited >= PROBE:
             self._run_job(self.core.log.probe())
 

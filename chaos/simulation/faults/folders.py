@@ -7,6 +7,8 @@ leave no stale copy on which a restart would succeed.
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
+from typing import Any, cast
 
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.corruption import (
@@ -21,6 +23,7 @@ from chaos.simulation.judges.base import DURABILITY
 from chaos.simulation.runtime.disk import SimDisk
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.node import Node
+from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.recovery import recover
 from raftcoord.errors import DataDamaged, DataMissing
 
@@ -143,12 +146,16 @@ class _Displacement:
             return None
         try:
             found = recover(disk, JOURNAL, log.cluster, log.node)
+            is_complete = (found.number, found.end) >= log.watermark
+            if not is_complete:
+                environment = cast(Any, SimpleNamespace(disk=disk, run=lambda *_, **__: None))
+                Journal.open(environment, JOURNAL, cluster=log.cluster, node=log.node)
         except (DataDamaged, DataMissing):
             return None
         marker = found.contents.snapshot
-        if found.is_stale or (marker and not disk.exists(f"{SNAPSHOTS}/{marker.name}")):
+        if marker is not None and not disk.exists(f"{SNAPSHOTS}/{marker.name}"):
             return None
-        return (found.number, found.end) >= log.watermark
+        return is_complete
 
     def _has_recovered(self) -> bool:
         log = self._node.core.log

@@ -63,11 +63,11 @@ class Tree:
 
     Args:
         names: its part of the name table.
-        folders: the numbers that identify its folders, by path.
+        numbers: those that identify its files and folders, by path.
     """
 
     names: dict[str, Inode | None]
-    folders: dict[str, int]
+    numbers: dict[str, int]
 
 
 class SimFile:
@@ -198,9 +198,9 @@ class SimDisk:
         self._unsynced: dict[str, list[_FolderChange]] = {}
         self._locks: set[str] = set()
         self._hiding_damage: list[Inode] = []
-        self._folders: dict[str, int] = {}
-        self._deleted_folders: set[int] = set()
-        self._last_folder = 0
+        self._numbers: dict[str, int] = {}
+        self._deleted: set[int] = set()
+        self._last_number = 0
 
     # Fault injection and inspection.
 
@@ -255,7 +255,7 @@ class SimDisk:
                 names[path] = inode = Inode()
                 inode.cached = original.cached.copy()
                 inode.durable = original.cached.copy()
-        return Tree(names, folders={})
+        return Tree(names, numbers={})
 
     def take(self, folder: str) -> Tree:
         """Move a folder out of the paths' reach, durably. Its open files go on working."""
@@ -264,20 +264,20 @@ class SimDisk:
             del self._durable_names[path]
         for path in _below(folder, self._unsynced):
             del self._unsynced[path]
-        return Tree(names, {it: self._folders.pop(it) for it in _below(folder, self._folders)})
+        return Tree(names, {it: self._numbers.pop(it) for it in _below(folder, self._numbers)})
 
     def delete(self, folder: str) -> Tree:
         """Delete a folder durably. Return what it contained."""
         tree = self.take(folder)
-        self._deleted_folders.update(tree.folders.values())
+        self._deleted.update(tree.numbers.values())
         return tree
 
     def put(self, tree: Tree) -> None:
         """Put a folder durably in its former place, which must be free."""
         self._names |= tree.names
         self._durable_names |= tree.names
-        self._folders |= tree.folders
-        self._deleted_folders.difference_update(tree.folders.values())
+        self._numbers |= tree.numbers
+        self._deleted.difference_update(tree.numbers.values())
 
     def content(self, path: str) -> bytes:
         """Return the file's content as a reader would see it."""
@@ -391,14 +391,14 @@ class SimDisk:
     def inode(self, path: str) -> environment.Inode:
         if not self.exists(path):
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
-        if path not in self._folders:
-            self._last_folder += 1
-            self._folders[path] = self._last_folder
-        return environment.Inode(0, self._folders[path])
+        if path not in self._numbers:
+            self._last_number += 1
+            self._numbers[path] = self._last_number
+        return environment.Inode(0, self._numbers[path])
 
     def follow(self, path: str) -> Callable[[], environment.Inode]:
         inode = self.inode(path)
-        return lambda: inode._replace(is_deleted=inode.number in self._deleted_folders)
+        return lambda: inode._replace(is_deleted=inode.number in self._deleted)
 
     def free(self, path: str) -> int:
         return UNLIMITED if self.capacity is None else max(self.capacity - self.used(), 0)

@@ -3,7 +3,8 @@
 1. If a file is missing, or the journal's path leads to another folder, suspend the journal. The
    node then acknowledges nothing that a restart would not find, as if its disk hung.
 2. Put a watermark beside any journal at that path, so that a restart rejects a stale copy.
-3. Create or adopt the deleted folders. A folder that exists elsewhere has to come back.
+3. Create or adopt the deleted folders. A folder that exists elsewhere has to come back. If no
+   file is missing then, resume the journal.
 4. If a journal file is damaged, allocate its replacement. A full disk fails here, and does no harm.
 5. Write a snapshot, unless an intact one has all applied entries.
 6. Wait for the journal's spare file. The replacement takes its number.
@@ -52,6 +53,11 @@ class Repair:
         self.last_replaced: str | None = None
         self.verifier = Verifier(core.environment, self._presumed_intact, self._found)
         core.log.folders.add(core.snapshots.folder)
+        core.log.folders.has_file(core.log.stored_files()[-1].path)
+        self._missing: set[str] = set()
+        """The damaged files that can come back, as a moved folder does."""
+        self._has_adopted = False
+        """Whether the journal's folder is a new one, in which no replacement has begun yet."""
         self._is_looking = False
         self._look_at = core.now() + LOOK_INTERVAL
         self._is_attempting = False
@@ -69,21 +75,30 @@ class Repair:
     def _look(self) -> None:
         """Look for lost folders and files in the bulk lane, restore the folders, and repair."""
         core, log, needed = self._core, self._core.log, self._needed()
-        # A deleted folder takes the journal's files from the oldest on, and a deleted spare file
-        # becomes the newest. Looking for those in between would only occupy the lane.
-        between = {file.path for file in log.stored_files()[1:-1]}
+        journal = [file.path for file in log.stored_files()]
         # Only during a suspension does the watermark cover all that this node has acknowledged.
         was_suspended = log.is_suspended
         watermark = log.watermark
+        guard_copy = log.guard_copy()
+        restorations = log.folders.restorations
+        # A deleted folder takes the journal's files from the oldest on, and a deleted spare file
+        # becomes the newest. Looking for those in between would only occupy the lane.
+        between = set() if self.damaged else set(journal[1:-1])
+        has_adopted = self._has_adopted
         displaced: list[str] = []
         missing: list[str] = []
 
         def look() -> None:
             displaced.extend(log.folders.displaced())
             exists = core.environment.disk.exists
-            missing.extend(path for path in needed if path not in between and not exists(path))
+            lost = {path for path in needed if path not in between and not exists(path)}
+            if has_adopted or log.folder in displaced:
+                lost.update(journal)  # the names may belong to a stale copy
+            elif not log.folders.has_file(journal[-1]):
+                lost.add(journal[-1])
+            missing.extend(path for path in needed if path in lost)
             if was_suspended:
-                log.folders.guard(watermark)
+                guard_copy()
             if was_suspended or log.folder not in displaced:
                 log.folders.restore(displaced, watermark)
 
@@ -91,9 +106,18 @@ class Repair:
             self._is_looking = False
             self._look_at = core.now() + LOOK_INTERVAL
             with core.stop_on_error():
-                if log.folder in displaced:
-                    self._suspend()  # even if all names exist, they may belong to a stale copy
-                self._update_damage(needed, missing)
+                if log.folder in displaced and log.folders.restorations > restorations:
+                    text = "%s: writing to %s again; if it was moved, never start on the moved copy"
+                    _log.warning(text, core.me, log.folder)
+                    self._has_adopted = True
+                is_unchanged = self._needed().keys() <= needed.keys() and not log.is_replacing
+                is_complete = is_unchanged and error is None and not displaced
+                self._update_damage(needed, missing, is_complete=is_complete)
+                if log.folder in displaced or self._lacks_any(missing):
+                    self._suspend()
+                elif was_suspended and log.is_suspended and is_complete:
+                    log.resume()
+                    core.host.wake()
                 if error is not None:
                     self._log_failure(str(error))
                 elif log.is_suspended and not was_suspended:
@@ -104,6 +128,14 @@ class Repair:
         self._is_looking = True
         core.environment.run(look, done, lane="bulk")
 
+    def _lacks_any(self, missing: list[str]) -> bool:
+        """Return whether a restart after the next sync would need one of these files."""
+        core, marker = self._core, self._core.log.snapshot
+        paths = [] if core.log.is_replacing else [file.path for file in core.log.stored_files()]
+        if marker is not None:
+            paths.append(core.snapshots.path(marker))
+        return any(path in missing for path in paths)
+
     def _suspend(self) -> None:
         core = self._core
         if not core.log.is_suspended:
@@ -112,24 +144,38 @@ class Repair:
             core.log.suspend()
             core.required_sync = core.log.position
 
-    def _update_damage(self, needed: Collection[str], missing: list[str]) -> None:
+    def _update_damage(
+        self, needed: Collection[str], missing: list[str], *, is_complete: bool
+    ) -> None:
         """Record the result of a look, which began when the files in `needed` were needed.
 
         Compaction can drop a deleted file whose successor is deleted too. So damage ends only here,
         once the look has seen the successor.
+
+        Args:
+            is_complete: whether the look has found the folders, and seen all that is needed now.
         """
-        log = self._core.log
         for path in missing:
             if path in self._presumed_intact():
                 self._found(path, MISSING)
-        if log.is_suspended and (last := log.stored_files()[-1].path) not in self.damaged:
-            self._found(last, "its folder or another file was deleted, moved or replaced")
         if any(path not in self.damaged for path in missing):
             return  # compaction has dropped it during the look
-        for path in [path for path in self.damaged if path not in {*needed, *self._needed()}]:
-            _log.warning("%s: the damaged file %s has been replaced", self._core.me, path)
-            self.damaged.remove(path)
-            self.last_replaced, self._last_failure = path, ""
+        for path in list(self.damaged):
+            if path not in needed and path not in self._needed():
+                _log.warning("%s: the damaged file %s has been replaced", self._core.me, path)
+                self.last_replaced = path
+                self._forget(path)
+            elif is_complete and path in self._missing and path not in missing:
+                _log.warning("%s: %s is in its place again", self._core.me, path)
+                self._forget(path)
+
+    def _forget(self, path: str) -> None:
+        self.damaged.remove(path)
+        self._missing.discard(path)
+        self._last_failure = ""
+        marker = self._snapshotter.damaged
+        if marker is not None and path == self._core.snapshots.path(marker):
+            self._snapshotter.damaged = None
 
     def _is_attempt_due(self) -> bool:
         core = self._core
@@ -138,10 +184,10 @@ class Repair:
         return is_damaged and not is_busy and core.now() >= self._retry_at
 
     def _needed(self) -> dict[str, StoredFile]:
-        """Return the files that a restart would read, by path."""
+        """Return the files that a restart would read now or after the next sync, by path."""
         core = self._core
         files = core.log.stored_files()
-        if (marker := core.log.durable_snapshot) is not None:
+        for marker in filter(None, (core.log.durable_snapshot, core.log.snapshot)):
             path = core.snapshots.path(marker)
             files.append(StoredFile(path, marker.size, marker.size, marker.crc))
         return {file.path: file for file in files}
@@ -157,7 +203,7 @@ class Repair:
         self.damaged.append(path)
         core.counters["damaged_files"] += 1
         if problem == MISSING:
-            self._suspend()
+            self._missing.add(path)
         marker = core.log.snapshot
         if marker is not None and path == core.snapshots.path(marker):
             self._snapshotter.damaged = marker
@@ -191,7 +237,9 @@ class Repair:
             if core.log.is_suspended and lacks_snapshot:
                 self._end_attempt(core.log.discard(replacement, "no snapshot was written"))
             else:
-                self._end_attempt(core.log.replace_files(replacement))
+                failure = core.log.replace_files(replacement)
+                self._has_adopted &= failure is not None
+                self._end_attempt(failure)
             core.host.wake()
 
     def _end_attempt(self, failure: str | None = None) -> None:

@@ -2,10 +2,11 @@
 
 import errno
 import os
+from collections.abc import Callable
 
-from raftcoord.consensus.environment import Disk
-from raftcoord.consensus.storage import segments
-from raftcoord.consensus.storage.segments import Watermark
+from raftcoord.consensus.environment import Disk, Inode
+from raftcoord.consensus.storage import recovery, segments
+from raftcoord.consensus.storage.segments import Owner, Watermark
 
 _CANNOT_SYNC = (errno.EACCES, errno.EINVAL, errno.EROFS)
 """Errors for a parent that this process could not have changed: unreadable, or read-only."""
@@ -62,6 +63,8 @@ class DataFolders:
         self._lock = f"{self._data}/lock"
         self._folders = {path: disk.follow(path) for path in (self._data, journal)}
         self._locked = {disk.inode(self._lock)} if disk.exists(self._lock) else set()
+        self._file: tuple[str, Callable[[], Inode]] | None = None
+        self._was_parent_deleted = False
 
     def add(self, folder: str) -> None:
         """Follow another folder in the data folder."""
@@ -74,18 +77,39 @@ class DataFolders:
         except (FileNotFoundError, NotADirectoryError):
             return False
 
+    def has_file(self, path: str) -> bool:
+        """Return whether the path leads to the same file as at the first of consecutive calls.
+
+        `rsync` replaces the files within a folder, and the node would go on writing to the old one.
+        """
+        try:
+            if self._file is None or self._file[0] != path:
+                self._file = (path, self._disk.follow(path))
+            return self._disk.inode(path) == self._file[1]()
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+
     def displaced(self) -> list[str]:
         """Return the paths that no longer lead to their folders, the data folder's first."""
         return [path for path in self._folders if not self.is_in_place(path)]
 
-    def guard(self, watermark: Watermark) -> None:
-        """Keep a restart from accepting a journal at this node's path that ends too early.
+    def guard(self, watermark: Watermark, owner: Owner, highest: int) -> None:
+        """Keep a restart from accepting a copy of this node's journal that ends too early.
 
-        Raises OSError, also if another process uses that journal.
+        Args:
+            highest: the highest number of any file that this node has created.
+
+        Raises:
+            OSError: also if the journal at the path is no such copy, or another process uses it.
         """
-        if segments.has_journal(self._disk, self._journal):
-            self._lock_again()
-            self._store(watermark)
+        disk, folder = self._disk, self._journal
+        if not segments.has_journal(disk, folder):
+            return
+        numbers = recovery.numbered_files(disk.list(folder)).values()
+        if max(numbers) > highest or recovery.owner(disk, folder) not in (owner, None):
+            raise OSError(f"{folder} holds other data: move that away, or restart to use it")
+        self._lock_again()
+        self._store(watermark)
 
     def restore(self, displaced: list[str], watermark: Watermark) -> None:
         """Create or adopt the displaced folders, and lock the data folder again.
@@ -94,7 +118,7 @@ class DataFolders:
             watermark: goes into a new journal folder, where it shows that a repair has begun.
 
         Raises:
-            OSError: a folder is elsewhere, the data folder's parent is missing, or another process
+            OSError: a folder is elsewhere, the data folder's parent was deleted, or another process
                 has the lock.
         """
         for path in displaced:
@@ -104,11 +128,12 @@ class DataFolders:
                     " lead to the original folder again, not to a copy"
                 )
         if self._data in displaced:
-            # A user who deletes the parent may want to be rid of the whole cluster.
-            parent = os.path.dirname(self._data) or "."
-            if not self._disk.exists(parent):
-                raise OSError(f"{parent} was deleted: create it again to keep this node's data")
+            # A user who deletes the parent may want to be rid of the cluster, and start another.
+            self._was_parent_deleted |= not self._disk.exists(os.path.dirname(self._data) or ".")
+            if self._was_parent_deleted and not self._disk.exists(self._data):
+                raise _not_created(self._data)
             self._adopt(self._data)
+            self._was_parent_deleted = False
         self._lock_again()
         for path in displaced:
             if path != self._data:
@@ -118,7 +143,10 @@ class DataFolders:
 
     def _adopt(self, path: str) -> None:
         self.restorations += 1
-        make_folder(self._disk, path)
+        try:
+            make_folder(self._disk, path)
+        except NotADirectoryError:  # a link whose target was deleted
+            raise _not_created(path) from None
         self.add(path)
 
     def _store(self, watermark: Watermark) -> None:
@@ -134,3 +162,7 @@ class DataFolders:
         if not disk.lock(path):
             raise OSError(f"another process has locked {self._data}")
         self._locked.add(disk.inode(path))
+
+
+def _not_created(path: str) -> OSError:
+    return OSError(f"{path} was deleted: to keep this node's data, let it lead to a new folder")

@@ -345,12 +345,17 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         self._environment.run(allocate, done, lane="bulk")
 
     def guard_copy(self) -> Callable[[], None]:
-        """Return a job that keeps a restart from accepting a stale copy in the folder's place."""
-        folders, watermark = self.folders, self.watermark
+        """Return a job that keeps a restart from accepting a stale copy of the synced records.
+
+        It does nothing while the journal is in its place. See `DataFolders.guard` for its errors.
+        """
+        folders, last = self.folders, self.stored_files()[-1].path
+        was_suspended = self.is_suspended
+        arguments = (self.watermark, self._owner, self._preallocator.next_number)
 
         def guard() -> None:
-            if self.is_suspended or not folders.is_in_place(self.folder):
-                folders.guard(watermark)
+            if was_suspended or not folders.is_in_place(self.folder) or not folders.has_file(last):
+                folders.guard(*arguments)
 
         return guard
 

@@ -119,17 +119,27 @@ class JournalWriter:
 
     @property
     def is_suspended(self) -> bool:
-        """Whether nothing becomes durable until the files are replaced; see `suspend`."""
+        """Whether nothing becomes durable; see `suspend`."""
         return self._counts_from == inf
 
     def suspend(self) -> None:
-        """Stop writing, because a restart would not find the files. A replacement ends this.
+        """Stop writing until `resume` or a replacement, because a restart would lack a file.
 
         The running job no longer counts, and the earlier records are no longer safe either. So
-        `position` grows, and `synced` reaches it only with the replacement.
+        `position` grows, and `synced` reaches it only after the suspension.
         """
         self.position += 1
         self._counts_from = inf
+
+    def resume(self) -> None:
+        """Continue writing, because a restart would find all files again."""
+        self._append(Kind.COMMIT, records.number(self._contents.commit))  # any record to be synced
+        self._counts_from = self.position
+
+    @property
+    def counted_index(self) -> int:
+        """`synced_index`, or 0 from a suspension until the first sync after it."""
+        return self.synced_index if self.synced >= self._counts_from else 0
 
     @property
     def watermark(self) -> Watermark:

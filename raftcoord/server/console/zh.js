@@ -130,7 +130,7 @@ export default {
   "problem.member-lags": "{member} 落后 {count} 条",
   "problem.disk-slow": "{node} 的磁盘很慢：每次刷盘耗时 {sync_ms} ms，一旦多数派需要该节点，短于 {ttl} 秒的租约可能过期；停止其他节点之前，请先检查存储卷",
   "problem.disk-hangs": "{node} 的磁盘无响应：写入完成之前，该节点不计入多数派；请检查存储卷",
-  "problem.file-damaged": "{node} 的 {file} 已损坏，该节点在替换此文件之前无法重启：请保持其运行；如果问题持续，请查看其日志",
+  "problem.file-damaged": "{node} 的 {file} 已损坏、被删除或被移动，该节点缺少此文件时无法重启：请保持其运行；如果问题持续，其日志会给出解决办法",
   "problem.file-replaced": "{node} 启动以来发现的损坏文件数：{count}；它已替换 {file}；请检查其磁盘",
   "problem.disk-nearly-full": "{node} 的磁盘即将写满：可用的 {limit_mib} MiB 中该节点需要 {needed_mib} MiB；请扩容磁盘或删除数据",
   "problem.member-behind-slow": "{member} 落后：它正在追赶，或其链路或磁盘跟不上写入",

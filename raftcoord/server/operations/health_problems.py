@@ -85,8 +85,8 @@ PROBLEMS: Final = {
         " the volume"
     ),
     "file-damaged": (
-        "{file} of {node} is damaged, and the node cannot restart until it has replaced the file:"
-        " keep it running; if this lasts, see its log"
+        "{file} of {node} is damaged, deleted or moved, and the node cannot restart without it:"
+        " keep it running; if this lasts, its log names the remedy"
     ),
     "memory-nearly-full": (
         "{node} can run out of memory: its limit is {limit_mib} MiB ({source}), and the state has"

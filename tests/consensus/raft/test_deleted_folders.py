@@ -113,6 +113,106 @@ def test_sync_that_ends_after_the_member_has_noticed_is_not_acknowledged() -> No
     assert log.synced == synced
 
 
+def test_member_repeats_no_acknowledgement_of_a_lost_entry() -> None:
+    world = cluster()
+    world.propose("A", "second")
+    world.deliver("A", "B")
+    world.tick("B")
+    world.isolate("B")  # drops its acknowledgement
+    before = acknowledged_by_b(world)
+    assert world["B"].core.log.synced_index > before
+    world.disks["B"].take("data")
+    look(world)
+    world.heal("B")
+    catch_up(world)
+    assert acknowledged_by_b(world) <= before  # a new connection begins at 0
+
+
+def test_leader_does_not_count_its_lost_copy() -> None:
+    world = cluster()
+    core = world["A"].core
+    world.isolate("C")
+    world.disks["A"].take("data")
+    world.propose("A", "second")
+    world.tick("A")
+    assert core.log.synced_index > core.commit
+    world.now += repair.LOOK_INTERVAL
+    world["A"].repair.check()
+    world.deliver("A", "B")
+    world.deliver("B", "A")
+    world.tick("A")
+    assert acknowledged_by_b(world) == core.log.last_index > core.commit
+
+
+def test_returned_folder_needs_no_disk_space() -> None:
+    world = cluster()
+    disk = world.disks["B"]
+    world["B"].snapshotter.take_snapshot()
+    write(world, ["second"])
+    disk.capacity = disk.used()
+    original = disk.take("data")
+    look(world)
+    disk.put(original)
+    look(world)
+    write(world, ["third"])
+    assert acknowledged_by_b(world) == world["A"].core.log.last_index
+    restarts_with(world, ["second", "third"])
+
+
+def test_deleted_snapshot_needs_no_space_for_another_journal() -> None:
+    world = cluster()
+    disk = world.disks["B"]
+    world["B"].snapshotter.take_snapshot()
+    world.pump(rounds=2, dt=0.001)
+    disk.capacity = disk.used() + 500
+    disk.delete(SNAPSHOTS)
+    catch_up(world)
+    restarts_with(world, [])
+
+
+def test_snapshot_that_went_into_a_copy_is_written_again() -> None:
+    world = cluster()
+    disk = world.disks["B"]
+    original = displace(world, "data", is_deleted=False, leaves_copy=True)
+    look(world)
+    world["B"].snapshotter.take_snapshot()
+    disk.take("data")
+    disk.put(original)
+    world.members["B"].environment.hold("fork")
+    look(world)
+    assert world["B"].core.log.is_suspended
+    world.members["B"].environment.release()
+    catch_up(world)
+    restarts_with(world, [])
+
+
+def test_file_that_is_replaced_within_its_folder_is_noticed() -> None:
+    """As by `rsync`."""
+    world = cluster()
+    disk = world.disks["B"]
+    displace(world, f"{JOURNAL}/{disk.list(JOURNAL)[0]}", is_deleted=True, leaves_copy=True)
+    write(world, ["second"])
+    catch_up(world)
+    restarts_with(world, ["second"])
+
+
+@pytest.mark.parametrize("other", ["another node", "later files"])
+def test_other_data_at_the_path_is_neither_adopted_nor_changed(other: str) -> None:
+    world = cluster()
+    disk = world.disks["B"]
+    if other == "later files":
+        source = cluster()
+        write(source, LARGE)
+        tree = source.disks["B"].copy("data")
+    else:
+        tree = world.disks["C"].copy("data")
+    disk.delete("data")
+    disk.put(tree)
+    before = disk.list(JOURNAL)
+    catch_up(world)
+    assert (world["B"].core.log.is_suspended, disk.list(JOURNAL)) == (True, before)
+
+
 def test_member_without_its_snapshot_waits_until_it_can_write_another() -> None:
     world = cluster()
     environment, disk = world.members["B"].environment, world.disks["B"]

@@ -12,9 +12,10 @@ import pytest
 from chaos.simulation.runtime.disk import Killed, SimDisk
 from raftcoord.consensus.environment import RealDisk
 from raftcoord.consensus.storage.folders import DataFolders, make_folder
-from raftcoord.consensus.storage.segments import Watermark
+from raftcoord.consensus.storage.segments import Owner, Watermark
 
 WATERMARK = Watermark(1, 100)
+OWNER = Owner("c", "n1", 0)
 
 
 def fail_sync(disk: SimDisk, patch: pytest.MonkeyPatch, after: int, error: BaseException) -> None:
@@ -109,12 +110,21 @@ def test_a_moved_folder_is_not_replaced(
 def test_nothing_is_created_above_the_data_folder(tmp_path: Path) -> None:
     restore = running(tmp_path / "a/data", RealDisk())
     shutil.rmtree(tmp_path / "a")
-    with pytest.raises(OSError, match="a was deleted: create it again"):
-        restore()
-    assert list(tmp_path.iterdir()) == []
-    (tmp_path / "a").mkdir()
+    for folder in ("a", "a/data"):  # a new parent alone may be meant for another cluster
+        with pytest.raises(OSError, match="data was deleted: to keep"):
+            restore()
+        (tmp_path / folder).mkdir()  # fails if the node has created it
     restore()
     assert (tmp_path / "a/data/journal").exists()
+
+
+def test_deleted_target_of_a_link_is_named(tmp_path: Path) -> None:
+    (tmp_path / "target").mkdir()
+    (tmp_path / "data").symlink_to(tmp_path / "target")
+    restore = running(tmp_path / "data", RealDisk())
+    shutil.rmtree(tmp_path / "target")
+    with pytest.raises(OSError, match="data was deleted: to keep"):
+        restore()
 
 
 def test_lock_is_kept_when_a_hidden_folder_returns(tmp_path: Path) -> None:
@@ -123,7 +133,7 @@ def test_lock_is_kept_when_a_hidden_folder_returns(tmp_path: Path) -> None:
     (data / "journal/journal-00000001.log").touch()
     data.rename(tmp_path / "original")
     shutil.copytree(tmp_path / "original", data)
-    folders.guard(WATERMARK)
+    folders.guard(WATERMARK, OWNER, highest=2)
     assert (data / "journal" / WATERMARK.name).exists()
     shutil.rmtree(data)
     (tmp_path / "original").rename(data)
@@ -139,7 +149,7 @@ def test_copy_that_another_process_uses_gets_no_watermark(tmp_path: Path) -> Non
     shutil.copytree(tmp_path / "original", data)
     assert RealDisk().lock(f"{data}/lock")
     with pytest.raises(OSError, match="another process"):
-        folders.guard(WATERMARK)
+        folders.guard(WATERMARK, OWNER, highest=2)
     assert not (data / "journal" / WATERMARK.name).exists()
 
 

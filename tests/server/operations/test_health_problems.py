@@ -82,6 +82,11 @@ def test_damage_is_named_instead_of_an_election() -> None:
     ]
 
 
+def test_node_without_its_files_is_not_reported_as_hanging() -> None:
+    found = problems(status(damaged=("file",), disk_hangs=True), [])
+    assert [problem.code for problem in found] == ["file-damaged"]
+
+
 def every_damage_problem() -> list[HealthProblem]:
     """Return each problem and warning about damaged files."""
     known = status(

@@ -123,7 +123,7 @@ def _disk_problems(status: NodeStatus) -> Iterator[HealthProblem]:
     for file in status.damaged:
         yield HealthProblem("file-damaged", node=status.id, file=file)
     disk = status.disk
-    if status.disk_hangs:
+    if status.disk_hangs and not status.damaged:  # a node without its files counts as hanging too
         yield HealthProblem("disk-hangs", node=status.id)
     elif disk is not None and not status.full and disk.needed > NEARLY_FULL * disk.usable:
         yield HealthProblem(
