@@ -61,6 +61,15 @@ def test_a_wiped_node_is_not_initialised(cluster: LocalCluster) -> None:
     assert "rejoin 2" in cluster.refused("start", "2")
 
 
+def test_cluster_ends_when_its_folder_is_deleted(cluster: LocalCluster) -> None:
+    cluster.up()
+    shutil.rmtree(cluster.folder.rename(cluster.folder.with_name("deleted")))
+    assert cluster.screens[-1].end() == 0
+    assert not cluster.folder.exists()
+    cluster.up()
+    assert cluster.starts("n1") == ["--init"]
+
+
 def test_wipe_removes_what_up_made_and_nothing_else(cluster: LocalCluster) -> None:
     cluster.up()
     stop(cluster)

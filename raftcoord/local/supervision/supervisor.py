@@ -73,6 +73,7 @@ class Supervisor:
                 self.start(member)
             followers = [asyncio.create_task(self.monitor.follow(m)) for m in self.members]
             followers.append(asyncio.create_task(self._keep_logs_small()))
+            followers.append(asyncio.create_task(self._stop_without_folder()))
             await self.stop_requested.wait()
         finally:
             for task in followers:
@@ -241,6 +242,14 @@ class Supervisor:
         ids = {m.id: self._identities[m.id].as_json() for m in self.members if m.running}
         with contextlib.suppress(OSError):
             write_whole(self.folder.places.running, json.dumps(ids))
+
+    async def _stop_without_folder(self) -> None:
+        """Stop once the folder is gone, because `down` could no longer find this process."""
+        places = self.folder.places
+        while places.lock.exists() or places.state.exists():  # noqa: ASYNC110
+            await asyncio.sleep(1)
+        self.say(f"{places.shown()} was deleted or moved: stopping the nodes")
+        self.stop_requested.set()
 
     async def _keep_logs_small(self) -> None:
         logs = [*(member.place.log for member in self.members), self.folder.places.log]
