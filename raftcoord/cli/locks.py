@@ -176,9 +176,8 @@ def run(
     a forced release, the command is terminated within a third of --ttl. Signals are forwarded;
     ignored ones except SIGCHLD stay ignored, so `nohup` works.
 
-    Ctrl-C leaves COMMAND time to clean up. If COMMAND has the terminal, the calling program gets
-    the key only after COMMAND has ended. Otherwise both get it at once, and if the caller then
-    kills `lock run`, COMMAND has the rest of the lease. SIGINTs within 0.25 s count as one.
+    Ctrl-C leaves COMMAND time to clean up. If the calling program then kills `lock run`, COMMAND
+    still has a third of --ttl plus 5 s, within its lease. SIGINTs within 0.25 s count as one.
 
     Unlike under flock(1), a job that is stopped, by Ctrl-Z or by reading the terminal from the
     background, is killed when its lease ends. Background processes end with COMMAND. If COMMAND
@@ -187,8 +186,8 @@ def run(
 
     COMMAND has its own process group, so `kill 0` spares the caller. If its input is redirected,
     its password prompt fails within $(...) at a shell's prompt, and may fail if it catches or
-    ignores SIGTTIN. A script may need `fg` if another of its programs begins to read the terminal
-    while COMMAND runs.
+    ignores SIGTTIN. If another program has to read the terminal while COMMAND runs, add
+    `</dev/null` to `lock run`; otherwise that program may be stopped, or read nothing.
 
     A `raftcoord` in COMMAND inherits --cluster, but not --nodes or --ca; set RAFTCOORD_NODES and
     RAFTCOORD_CA.

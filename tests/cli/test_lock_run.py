@@ -700,7 +700,7 @@ def test_the_watchdogs_sigstop_is_not_taken_for_ctrl_z(monkeypatch: pytest.Monke
     terminal.pass_foreground.return_value = False
     stopped = signal.SIGSTOP << 8 | 0x7F  # the status from waitpid(2)
     monkeypatch.setattr(os, "waitpid", Mock(return_value=(1, stopped)))
-    JobControl(terminal, Mock(), Mock(), may_resume=lambda: False).follow()
+    JobControl(terminal, Mock(), Mock(), may_resume=lambda: False, on_interrupt=Mock()).follow()
     terminal.pass_foreground.assert_not_called()
 
 
@@ -747,15 +747,14 @@ exec 3<>"$1"; echo job-$((1 + 1)) $$ $PPID .; while :; do sleep 0.02; done
 """A job whose clean-up waits for a line in a named pipe. A second SIGINT would kill it."""
 IMPATIENT_CALLER = """
 import subprocess, sys
-from raftcoord.client import Client
 
 process = subprocess.Popen(sys.argv[1:])
 try:
     process.wait()
 except KeyboardInterrupt:
     process.kill()
-    with Client() as client, client.lock("a", wait=0):
-        print("interrupted after the release", file=sys.stderr)
+    process.wait()
+    print("killed it", file=sys.stderr)
 """
 
 
@@ -766,23 +765,56 @@ def cleaning_job(tmp_path: Path) -> str:
     return f"sh {tmp_path}/job {tmp_path}/fifo"
 
 
-@pytest.mark.parametrize("redirection", ["", "> >(exec cat)"], ids=["terminal", "pipe"])
-def test_ctrl_c_reaches_the_caller_after_the_clean_up(
+@pytest.mark.parametrize("redirection", ["", "> >(trap '' INT; cat)"], ids=["terminal", "pipe"])
+def test_ctrl_c_reaches_the_caller_at_once_and_spares_the_clean_up(
     shell: Shell, tmp_path: Path, cleaning_job: str, redirection: str
 ) -> None:
     require_linux("the sender of a signal")
     (tmp_path / "caller").write_text(IMPATIENT_CALLER)
     caller = f"{sys.executable} {tmp_path}/caller"
-    started_job(shell, f"{caller} {RUN} a -- {cleaning_job} {redirection}")
+    started_job(shell, f"{caller} {RUN} a --ttl 600 -- {cleaning_job} {redirection}")
     shell.type(CTRL_C)
-    shell.shows("cleans")
+    shell.shows("killed it")
     (tmp_path / "fifo").write_text("\n")
     shell.shows("cleaned")
-    shell.shows("interrupted after the release")
+
+
+KILLS_AND_ASKS = """
+import os, subprocess, sys
+from cluster.harness.waiting import wait_for
+
+process = subprocess.Popen(sys.argv[1:], stdout=subprocess.PIPE)
+process.stdout.readline()
+process.kill()
+wait_for(lambda: os.tcgetpgrp(0) == os.getpgrp(), "the foreground")
+print("got-" + input())
+"""
+
+
+def test_caller_that_kills_lock_run_gets_its_terminal_back(shell: Shell, tmp_path: Path) -> None:
+    (tmp_path / "caller").write_text(KILLS_AND_ASKS)
+    caller = f"PYTHONPATH={ROOT} {sys.executable} {tmp_path}/caller"
+    shell.type(f"{caller} {RUN} a -- sh -c 'echo; exec sleep 600'\nword\n")
+    shell.shows("got-word")
+
+
+def test_clean_up_without_lock_run_ends_long_before_a_long_lease() -> None:
+    with subprocess.Popen(["sleep", "600"], process_group=0) as command:
+        try:
+            descendants = Descendants("_NO_MARK", os.getsid(0))
+            descendants.group = command.pid
+            with closing(Watchdog("_NO_MARK", print)) as watchdog:
+                watchdog.update(now() + 600, descendants)
+                watchdog.allow_clean_up(now() + 0.5, descendants)
+                for child in watchdog._children:  # as if `lock run` had died
+                    os.dup2(child._reader, child._writer)
+                assert command.wait(WAIT_TIMEOUT) == -signal.SIGKILL
+        finally:
+            command.kill()
 
 
 @pytest.mark.parametrize("finishes", [True, False])
-def test_an_interrupted_command_has_the_rest_of_the_lease_if_lock_run_is_killed(
+def test_an_interrupted_command_cleans_up_within_its_lease_if_lock_run_is_killed(
     here: InspectedCluster, tmp_path: Path, cleaning_job: str, finishes: bool
 ) -> None:
     ttl = "600" if finishes else "4"

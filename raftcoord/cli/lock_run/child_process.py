@@ -81,13 +81,19 @@ def run_with(
     interrupted_at = -math.inf
     extensions.omit_stall_warning(grant)  # its advice is for programs that use the library
 
-    def forward(number: int) -> None:
+    def note_interrupt() -> None:
+        """Protect the command's clean-up: `subprocess.run` kills its child 0.25 s after Ctrl-C."""
         nonlocal interrupted_at
+        interrupted_at = now()
+        # Once this process is dead, nothing notices a forced release. So the command gets no more
+        # time than it could have after one anyway.
+        watchdog.allow_clean_up(interrupted_at + ttl / 3 + TERM_GRACE, descendants)
+
+    def forward(number: int) -> None:
         if number == signal.SIGINT:
             if now() - interrupted_at < SAME_INTERRUPT:
                 return
-            interrupted_at = now()
-            watchdog.allow_clean_up(descendants)
+            note_interrupt()
         if number in _ENDING:
             descendants.search()  # while their parents live
         if job is not None:
@@ -118,7 +124,7 @@ def run_with(
         try:
             watchdog.update(_deadline(grant), descendants)
             if terminal is not None:
-                job = JobControl(terminal, process, descendants, may_resume)
+                job = JobControl(terminal, process, descendants, may_resume, note_interrupt)
             with job or nullcontext():
                 deliver_to(forward)
                 is_lost = _watch(process, descendants, grant, ttl, watchdog, job)

@@ -10,10 +10,8 @@ Only the foreground group may use the terminal, and only that group gets Ctrl-C 
 - The kernel stops a group that uses the terminal from the background. If the other group has the
   foreground, `lock run` swaps it, and the stopped group tries again.
 - When one group is suspended, `lock run` suspends the other, and later resumes both.
-- Ctrl-C and Ctrl-\\ in the command's group are repeated in the caller's, but only after the command
-  has ended and the lock is released. A caller may react by killing `lock run`, as Python's
-  `subprocess.run` does after 0.25 s, or by sending it the signal again. Either would interrupt the
-  command's clean-up. The other direction is forwarding.
+- Ctrl-C and Ctrl-\\ in the command's group are repeated in the caller's at once, so that `make -j`
+  starts nothing more. The other direction is forwarding.
 - A shell ends a loop after Ctrl-C only if its child *dies* of SIGINT. It takes an exit status of
   130 as a sign that the child has handled the key (bash(1), "Signals").
 """
@@ -42,14 +40,12 @@ class Terminal:
 
     Attributes:
         is_for_command: whether the command's group gets the foreground when the job has it.
-        pressed_keys: the signals of the keys that only the command's group has received.
     """
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self.group = os.getpgrp()
         self.is_for_command = False
-        self.pressed_keys: set[int] = set()
         self.witness = Witness(only_keys=False)
         self.command_witness = Witness(only_keys=True)
         self.command_witness.join(0)  # until there is a command
@@ -107,18 +103,13 @@ class Terminal:
             while request:
                 group = int(request)
                 self.command_witness.join(group)
+                if self.group != os.getpid():  # otherwise the shell takes the terminal back
+                    self.witness.reclaim_from(group)
                 if self.is_for_command:
                     self.pass_foreground(source=self.group, target=group)
                 commands.send(b".")
                 request = commands.recv(16)
                 self.pass_foreground(source=group, target=self.group)  # in case exec has failed
-
-    def repeat_keys(self) -> None:
-        """Send the signals of `pressed_keys` to the caller's group."""
-        for key in self.pressed_keys:
-            for number in (KEY_NOTICE, key):
-                with _handling(number, signal.SIG_IGN):
-                    os.killpg(self.group, number)
 
 
 @contextmanager
@@ -140,7 +131,6 @@ def controlling_terminal() -> Iterator[Terminal | None]:
         raise
     finally:
         terminal.command_witness.close()
-        terminal.repeat_keys()
         terminal.witness.close()
         os.close(descriptor)
         if is_interrupted and signal.SIGINT in terminal.witness.received():
@@ -155,6 +145,7 @@ class JobControl:
 
     Args:
         may_resume: returns whether the command still has its lock, and is not due to be killed.
+        on_interrupt: called when Ctrl-C has reached the command, before the caller gets it.
     """
 
     def __init__(
@@ -163,11 +154,13 @@ class JobControl:
         process: subprocess.Popen[bytes],
         descendants: Descendants,
         may_resume: Callable[[], bool],
+        on_interrupt: Callable[[], None],
     ) -> None:
         self._terminal = terminal
         self._process = process
         self._descendants = descendants
         self._may_resume = may_resume
+        self._on_interrupt = on_interrupt
         self._command_stop: int | None = None  # the signal, while the command is stopped
         self._was_group_stopped = False
         self._must_stop = False  # whether this process has caught a SIGTSTP
@@ -178,7 +171,7 @@ class JobControl:
 
     def __exit__(self, *error: object) -> None:
         self._witness.close()
-        self._note_keys()
+        self._repeat_keys()
         if self._take_foreground() and self._terminal.witness.stop_signal() in BACKGROUND_IO:
             os.killpg(self._terminal.group, signal.SIGCONT)
 
@@ -189,7 +182,7 @@ class JobControl:
 
     def follow(self) -> None:
         """React to the signals that either group has received since the last call."""
-        was_key_pressed = self._note_keys()
+        was_key_pressed = self._repeat_keys()
         self._poll_command()
         if self._must_stop:
             # If the signal was for the whole group, the other members have stopped already.
@@ -262,10 +255,15 @@ class JobControl:
             self._descendants.signal_others(signal.SIGCONT)
             self._descendants.signal_group(signal.SIGCONT)
 
-    def _note_keys(self) -> bool:
-        """Record the keys that have reached the command. Return whether there are new ones."""
+    def _repeat_keys(self) -> bool:
+        """Repeat the command's keys in the caller's group. Return whether there were any."""
         keys = self._witness.received()
-        self._terminal.pressed_keys.update(keys)
+        if signal.SIGINT in keys:
+            self._on_interrupt()
+        for key in keys:
+            for number in (KEY_NOTICE, key):
+                with _handling(number, signal.SIG_IGN):
+                    os.killpg(self._terminal.group, number)
         return bool(keys)
 
     def _poll_command(self) -> None:

@@ -1,8 +1,8 @@
 """The processes that kill the command when `lock run` cannot, because it is dead or stopped.
 
 Either way the lease is no longer renewed. `lock run` therefore writes a line to two children
-whenever its orders change: the command's group, the action if `lock run` dies, the deadline, and
-the descendants noted so far. Both children have their own session, out of reach of the terminal's
+whenever its orders change: the command's group, the end of its clean-up, the deadline, and the
+descendants noted so far. Both children have their own session, out of reach of the terminal's
 signals.
 
 - The *timer* runs `guard`. It kills the command at the deadline, or when its input ends. A
@@ -10,8 +10,8 @@ signals.
 - The *shell* only waits for the end of its input, and then runs `guard` with the last line. Its
   command line names neither Python nor raftcoord, so that killing those by name spares it.
 
-The action is `kill`, or after Ctrl-C `wait`: the command may then clean up until the deadline,
-because the lock of a dead `lock run` stays held until its lease ends.
+The end of the clean-up is 0, except for a while after Ctrl-C. If `lock run` dies then, the command
+runs on until that time or the deadline, because the lock stays held until its lease ends.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ CLOCK_INTERVAL = 0.1
 """Longest sleep of the timer in seconds. A timeout does not count the time of a system suspend."""
 _NO_GROUP = "-"
 _SHELL = """
-group=- action=kill orders='inf []'
-while read -r first second rest; do group=$first action=$second orders=$rest; done
-[ "$action" = wait ] || { [ "$group" != - ] && kill -s STOP -- "-$group"; } || group=-
-printf '%s %s %s\\n' "$group" "$action" "$orders" | eval "$SWEEP" && exit
+group=- until=0 orders='inf []'
+while read -r first second rest; do group=$first until=$second orders=$rest; done
+[ "$until" != 0 ] || { [ "$group" != - ] && kill -s STOP -- "-$group"; } || group=-
+printf '%s %s %s\\n' "$group" "$until" "$orders" | eval "$SWEEP" && exit
 [ "$group" != - ] && kill -s KILL -- "-$group"
 """
 _PROGRAM = f"""
@@ -69,7 +69,7 @@ class Watchdog:
             self._give_up_timer(f"cannot be started ({error})")
         self._deadline = math.inf
         self._had_expired = False
-        self._action = "kill"
+        self._clean_up_until = 0.0
 
     @property
     def has_expired(self) -> bool:
@@ -80,17 +80,18 @@ class Watchdog:
         """Have the descendants killed at `deadline` (`clock.now`), unless another call moves it."""
         noted = json.dumps(sorted((one.pid, one.birth) for one in descendants.noted))
         group = descendants.group or _NO_GROUP
+        until = self._clean_up_until if _now() < self._clean_up_until else 0
         for child in self._children:
-            child.send(f"{group} {self._action} {deadline!r} {noted}\n".encode())
+            child.send(f"{group} {until!r} {deadline!r} {noted}\n".encode())
         # Checked after the write, because this process may have been stopped just before it.
         self._had_expired = self.has_expired
         self._deadline = deadline
         if self._timer is not None and (status := self._timer.process.poll()) is not None:
             self._give_up_timer(f"has ended with status {status}")
 
-    def allow_clean_up(self, descendants: Descendants) -> None:
-        """Let the command run until the deadline if this process dies."""
-        self._action = "wait"
+    def allow_clean_up(self, until: float, descendants: Descendants) -> None:
+        """Let the command run until this time or the deadline if this process dies."""
+        self._clean_up_until = until
         self.update(self._deadline, descendants)
 
     def _give_up_timer(self, failure: str) -> None:
@@ -162,7 +163,7 @@ def guard(mark: str, session: int) -> None:
     """Kill the descendants whenever the latest deadline passes, and at the end of the input."""
     descendants = Descendants(mark, session)
     deadline = math.inf
-    action = "kill"
+    clean_up_until = 0.0
     unfinished = b""
     while True:
         if not select.select([0], [], [], max(min(deadline - _now(), CLOCK_INTERVAL), 0))[0]:
@@ -177,13 +178,14 @@ def guard(mark: str, session: int) -> None:
         elif received := os.read(0, 65_536):
             *lines, unfinished = (unfinished + received).split(b"\n")
             if lines:
-                group, action, until, noted = lines[-1].decode().split(" ", 3)
+                group, clean_up, until, noted = lines[-1].decode().split(" ", 3)
+                clean_up_until = float(clean_up)
                 deadline = float(until)
                 descendants.group = None if group == _NO_GROUP else int(group)
                 descendants.noted = {Identity(pid, birth) for pid, birth in json.loads(noted)}
         else:
-            if action == "wait" and descendants.group is not None:
-                _wait_for_exit(Identity.of(descendants.group), deadline)
+            if clean_up_until and descendants.group is not None:
+                _wait_for_exit(Identity.of(descendants.group), min(clean_up_until, deadline))
             descendants.kill()
             return
 

@@ -64,6 +64,14 @@ class Witness:
         with suppress(PermissionError, ProcessLookupError):  # the group or the witness has ended
             os.setpgid(self._pid, group)
 
+    def reclaim_from(self, group: int) -> None:
+        """Have the witness take the foreground from this group if `lock run` is killed.
+
+        Otherwise, a caller that kills it after a timeout could no longer read its terminal.
+        """
+        with suppress(BrokenPipeError):
+            os.write(self._lifeline, b"%d " % group)
+
     def stop_signal(self) -> int | None:
         """Return the signal that has stopped the group since the last call, unless it continued."""
         return self._wait(os.WNOHANG)
@@ -115,11 +123,21 @@ def _observe(*, lifeline: int, reports: int, only_keys: bool) -> None:
                 if key in observed:
                     os.write(1, bytes([key]))
         else:
-            os.read(0, 1)
+            groups = b"".join(iter(lambda: os.read(0, 64), b"")).split()
+            if groups:
+                _reclaim_foreground(int(groups[-1]))
             if not only_keys:
                 os.write(1, bytes(signal.sigpending() & observed))
     finally:
         os._exit(0)
+
+
+def _reclaim_foreground(group: int) -> None:
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTOU])
+    with suppress(OSError):  # the terminal has hung up
+        terminal = os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK)
+        if os.tcgetpgrp(terminal) == group:
+            os.tcsetpgrp(terminal, os.getpgrp())
 
 
 def _pressed_keys() -> Iterator[int]:
