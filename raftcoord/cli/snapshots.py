@@ -122,7 +122,9 @@ def save(file: str, max_age: float | None, nodes: str, ca: str | None, as_json: 
                 used_outputs = files.outputs_into(stream)
                 saved, is_stored = _save_to_stream(stream, parse_addresses(nodes), ca)
         else:
-            saved = _save_to_file(Path(file).resolve(), parse_addresses(nodes), ca, max_age)
+            # Only a link is resolved: an absolute path needs permission for all parent folders.
+            target = Path(file).resolve() if os.path.islink(file) else Path(file)
+            saved = _save_to_file(target, parse_addresses(nodes), ca, max_age)
     except RaftcoordError as error:
         fail(error)
     except OSError as error:  # also a closed pipe, which other commands take for success
@@ -132,8 +134,8 @@ def save(file: str, max_age: float | None, nodes: str, ca: str | None, as_json: 
             _record(saved.url, ca, saved.backup.meta.cluster)
         else:
             warn(
-                "the cluster does not record a backup that goes to a pipe or device; once it is"
-                " stored, send POST /v1/snapshot/saved"
+                "the cluster does not record a backup until it is in a file of its own; once it is,"
+                " send POST /v1/snapshot/saved"
             )
         _show(file, saved.backup, saved.revision, {}, as_json)
 
@@ -141,8 +143,10 @@ def save(file: str, max_age: float | None, nodes: str, ca: str | None, as_json: 
 def _require_prunable(file: str) -> None:
     """Raise UsageError unless a later --prune would delete the backup that is saved to `file`."""
     path = Path(file)
-    if files.is_stream(file) or path.resolve().parent != path.parent.resolve():
-        raise click.UsageError(f"--prune needs a file, but {file} is a stream or links elsewhere")
+    if files.is_stream(file):
+        raise click.UsageError(f"--prune needs a file, but {file} is a stream")
+    if path.resolve().parent != path.parent.resolve():
+        raise click.UsageError(f"--prune would never delete {path.resolve()}: give that path")
     if path.suffix != pruning.SUFFIX:
         raise click.UsageError(
             f"--prune would never delete {file}: end its name with {pruning.SUFFIX}"

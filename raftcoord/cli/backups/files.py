@@ -65,11 +65,13 @@ def printing_without(outputs: Collection[int]) -> Iterator[None]:
 def deliver(backup: BinaryIO, stream: BinaryIO) -> bool:
     """Copy a backup into a stream, and return whether that has stored it durably.
 
-    A pipe accepts data that its reader may never read or store, so only a file counts.
+    A pipe accepts data that its reader may never read or store, so only a file counts. A
+    backup that is appended to other contents cannot be restored.
     """
     shutil.copyfileobj(backup, stream)
     stream.flush()
-    is_file = stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
+    written = os.fstat(stream.fileno())
+    is_file = stat.S_ISREG(written.st_mode) and written.st_size == backup.tell()
     if is_file:
         system.sync(stream.fileno())
     return is_file

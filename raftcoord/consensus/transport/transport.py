@@ -377,9 +377,9 @@ class PeerTransport(Transport):
         # A node responds to every hello that it can read. But a proxy before a stopped node, or a
         # node with too many handshakes, closes in the same way.
         if self._tls is None:
-            cause = "it may use TLS, and this node does not"
+            cause = "perhaps it uses TLS, and this node does not"
         else:
-            cause = "it may not use TLS, and this node does"
+            cause = "perhaps it uses no TLS, and this node does"
         return f"{text} without a response: {cause}; see its log, and {SAME_TLS}"
 
     def _describe_dialed(self, connection: PeerConnection) -> str:

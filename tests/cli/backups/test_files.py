@@ -89,6 +89,14 @@ def test_named_pipe_gets_the_backup_which_is_not_recorded(backup: bytes, record:
 
 
 @pytest.mark.usefixtures("backup")
+def test_appended_backup_is_not_recorded(record: Mock) -> None:
+    Path("old.snap").write_bytes(b"earlier")
+    with Path("old.snap").open("ab") as file:
+        assert "does not record" in run("snapshot", "save", f"/dev/fd/{file.fileno()}")
+    record.assert_not_called()
+
+
+@pytest.mark.usefixtures("backup")
 def test_discarded_backup_is_not_recorded(record: Mock) -> None:
     with open(os.devnull, "wb") as null:
         run("snapshot", "save", f"/dev/fd/{null.fileno()}")
@@ -120,7 +128,7 @@ def test_save_replaces_the_target_of_a_link(backup: bytes, record: Mock, exists:
     if exists:
         Path("../target").write_text("older")
     Path("latest.snap").symlink_to("../target")
-    assert "links elsewhere" in run("snapshot", "save", "latest.snap", "--prune", "7d", code=64)
+    assert "would never delete" in run("snapshot", "save", "latest.snap", "--prune", "7d", code=64)
     run("snapshot", "save", "latest.snap")
     assert Path("latest.snap").is_symlink()
     assert Path("../target").read_bytes() == backup
@@ -128,6 +136,13 @@ def test_save_replaces_the_target_of_a_link(backup: bytes, record: Mock, exists:
 
 
 @pytest.mark.usefixtures("backup")
+@pytest.mark.usefixtures("backup")
+def test_relative_file_needs_no_access_to_parent_folders(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "replace", replace := Mock(wraps=os.replace))
+    run("snapshot", "save", "a.snap")
+    assert not any(map(os.path.isabs, replace.call_args.args))
+
+
 def test_loop_of_links_is_rejected() -> None:
     Path("loop").symlink_to("loop")
     assert "symbolic links" in run("snapshot", "save", "loop", code=78)

@@ -116,8 +116,8 @@ async def test_a_certificate_that_is_wrong_is_refused_with_the_reason(
 @pytest.mark.parametrize(
     ("has_tls", "at_acceptor", "at_dialer"),
     [
-        ("dialer", "it uses TLS", "it may not use TLS"),
-        ("acceptor", "it does not use TLS", "it may use TLS"),
+        ("dialer", "it uses TLS", "perhaps it uses no TLS"),
+        ("acceptor", "it does not use TLS", "perhaps it uses TLS"),
     ],
 )
 @on_each_loop
