@@ -12,7 +12,7 @@ from weakref import ref
 from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.errors import LockTimeout, Misused
 from raftcoord.client.locks import fast_path
-from raftcoord.client.locks.askers import let_asker_wait
+from raftcoord.client.locks.askers import notes_asker
 from raftcoord.client.locks.grants import BaseGrant, BaseLock
 from raftcoord.client.locks.holds import Hold
 from raftcoord.client.locks.owners import OwnerNames
@@ -173,6 +173,7 @@ class AsyncAcquirable(BaseLock[G]):
     def _owners(self) -> OwnerNames:
         return self._binding.core.owners
 
+    @notes_asker(acquires=True)
     async def acquire(self, **options: Unpack[WaitOptions]) -> G:
         """Wait for the lock and return its grant.
 
@@ -188,7 +189,6 @@ class AsyncAcquirable(BaseLock[G]):
             Unavailable: the cluster cannot be reached; nothing was executed.
             OutcomeUnknown: no response arrived. If the lock was granted, the client releases it.
         """
-        await let_asker_wait()
         return await self._acquire(parse_wait(options) if options else self._options.wait)
 
     async def _acquire(self, wait: float, block: Block | None = None, *, enter: bool = False) -> G:
@@ -198,7 +198,6 @@ class AsyncAcquirable(BaseLock[G]):
         blocks.check_open()
         hold = locker.owners.begin(spec, block)
         try:
-            hold.add_asker_to(self._askers)
             held = await self._waits.watch(
                 spec.names[0], lambda: fast_path.acquire(locker, spec, hold.owner, wait, hold)
             )
@@ -213,6 +212,7 @@ class AsyncAcquirable(BaseLock[G]):
             locker.sweeper.orphans.end_failed(hold, error)
             raise
 
+    @notes_asker(acquires=True)
     async def try_lock(self) -> G | None:
         """Acquire the lock without waiting. Return its grant, or None if it is not free."""
         try:
@@ -220,11 +220,12 @@ class AsyncAcquirable(BaseLock[G]):
         except LockTimeout:
             return None
 
+    @notes_asker(acquires=False)
     async def extend(self) -> float:
         """Renew the current task's grant; see `AsyncGrant.extend`. Raises NotHolder, LockLost."""
-        await let_asker_wait()
         return await self._current_grant().extend()
 
+    @notes_asker(acquires=False)
     async def release(self) -> bool:
         """Release the current task's grant. Return False if the lock was already lost.
 
@@ -234,10 +235,11 @@ class AsyncAcquirable(BaseLock[G]):
         Raises:
             NotHolder: this task has not acquired the lock.
         """
-        await let_asker_wait()
         return await self._current_grant().release()
 
     async def __aenter__(self) -> G:
+        if (task := asyncio.current_task()) is not None:
+            self._requests.add(task)
         return await self._acquire(self._options.wait, self._entering.take(), enter=True)
 
     @tracked_exit
@@ -268,9 +270,9 @@ class AsyncLock(AsyncAcquirable[AsyncGrant]):
     Each task is a separate holder. `Lock` describes what happens to the lock of a task that ends.
 
     `gather`, `shield`, `create_task` and Python 3.11's `wait_for` run a call in a helper task,
-    which acts for the task that awaits it. Other tasks, such as the holder's subtasks, can use the
+    which acts for the calling task. Other tasks, such as the holder's subtasks, can use the
     helper's grant through this object too. A task that has itself called `acquire` cannot, nor can
-    the subtasks that it awaits, so a request that has timed out releases nothing.
+    the subtasks that it then creates, so a request that has timed out releases nothing.
     For a reentrant lock, use `acquire(wait=…)`: a helper task waits for its caller's grant.
     """
 

@@ -5,78 +5,134 @@
 after such an acquire has timed out, its asker must not release the lock of another request.
 
 asyncio does not record which task has created another, and the body of an `async def` starts only
-in the helper. A plain function could note its caller, but `inspect.iscoroutinefunction` denies it
-on Python 3.11, and retry libraries then never await it. So the asker is the task that waits for the
-helper, which the helper's callbacks show. If they show none, the helper calls for itself.
+in the helper, if at all. So a plain function notes the current task when the program creates the
+coroutine. It must pass for a coroutine function, or retry libraries never await it.
 
-A task that runs a coroutine of the program is no helper. The exception is that of `wait_for` in
-Python 3.11, which the program has not asked for: later versions run the coroutine in the caller.
+A helper that runs a coroutine of the program calls the lock itself, so it is its own asker. The
+exception is that of `wait_for` in Python 3.11, which the program has not asked for: later versions
+run the coroutine in the calling task. That helper's asker is found through its callbacks.
 """
 
 import asyncio
+import inspect
 import sys
-from collections.abc import Iterator
-from functools import partial
-from typing import Any, Final
+from collections.abc import Callable, Coroutine
+from contextvars import ContextVar
+from functools import partial, update_wrapper, wraps
+from types import FunctionType, MethodType
+from typing import Any, Final, TypeVar, cast
+from weakref import ref
 
-_LOCK_METHODS: Final = "AsyncAcquirable."
-"""Start of the qualified names of the coroutines that a helper runs."""
+Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
+Task = asyncio.Task[Any]
+
+_ASKERS: Final[dict[Task, Task]] = {}
+"""Helper → asker, while the helper runs a method with `notes_asker`."""
+_ANCESTORS: Final = ContextVar[tuple[ref[Task], ...]]("raftcoord_requests", default=())
+"""Those of the current task and its creators that have asked for any lock, the nearest first."""
 _HAS_WAIT_FOR_TASKS: Final = sys.version_info < (3, 12)
 
 
-def asker_of(task: asyncio.Task[Any]) -> asyncio.Task[Any] | None:
-    """Return the task for which this one is calling a lock, or None if it calls for itself."""
-    if not _is_helper(task):
-        return None
-    asker = None
-    for asker in waiters_of(task):
-        if not _is_helper(asker):
-            break
-    return asker
+class Requests:
+    """The tasks that have asked for one lock object, for as long as they exist."""
+
+    def __init__(self) -> None:
+        self._tasks: set[ref[Task]] = set()
+
+    def add(self, helper: Task) -> None:
+        """Record the current task, or else the task that it helps."""
+        task = (helper, *askers_of(helper))[-1]
+        self._tasks.add(ref(task, self._tasks.discard))
+        ancestors = _ANCESTORS.get()
+        if ref(task) not in ancestors:
+            _ANCESTORS.set((ref(task), *(each for each in ancestors if each() is not None)))
+
+    def of(self, task: Task) -> Task | None:
+        """Return the calling task or its nearest creator that has asked for the lock, if any."""
+        return next(
+            (each() for each in (ref(task), *_ANCESTORS.get()) if each in self._tasks), None
+        )
 
 
-async def let_asker_wait() -> None:
-    """Suspend a helper once if no task waits for it yet: an eager task starts before that."""
-    task = asyncio.current_task()
-    if task is not None and _is_helper(task) and not _callbacks(task):
-        await asyncio.sleep(0)
+def askers_of(task: Task) -> tuple[Task, ...]:
+    """Return the task for which this one is calling a lock, then that task's asker, and so on."""
+    tasks = [task]
+    asker = _ASKERS.get(task) or _in_wait_for(task)
+    while asker is not None and asker not in tasks:  # deadlocked tasks may wait for each other
+        tasks.append(asker)
+        asker = _in_wait_for(asker)
+    return tuple(tasks[1:])
 
 
-def _is_helper(task: asyncio.Task[Any]) -> bool:
-    if getattr(task.get_coro(), "__qualname__", "").startswith(_LOCK_METHODS):
-        return True
-    return _HAS_WAIT_FOR_TASKS and any(map(_is_of_wait_for, _callbacks(task)))
+def _in_wait_for(task: Any) -> Task | None:
+    """Return the task that awaits `wait_for(task)` in Python 3.11, if there is one.
+
+    That function awaits a future, and gives the task the callback `_release_waiter(future)`.
+    """
+    for callback, _ in (_HAS_WAIT_FOR_TASKS and task._callbacks) or ():
+        if type(callback) is partial and callback.func is vars(asyncio.tasks)["_release_waiter"]:
+            for wakeup, _ in callback.args[0]._callbacks or ():
+                waiting: Task = wakeup.__self__
+                return waiting
+    return None
 
 
-def waiters_of(task: asyncio.Task[Any]) -> Iterator[asyncio.Task[Any]]:
-    """Yield the task that waits for this one, then the task that waits for that, and so on."""
-    seen: list[object] = []  # deadlocked tasks may wait for each other
-    future: object = task
-    while True:
-        seen.append(future)
-        future = next(filter(asyncio.isfuture, map(_woken_by, _callbacks(future))), None)
-        if future is None or future in seen:
-            return
-        if isinstance(future, asyncio.Task):
-            yield future
+def notes_asker(*, acquires: bool) -> Callable[[Method], Method]:
+    """Decorate an `async def` of a lock, so that `askers_of` finds the task that has called it.
+
+    Args:
+        acquires: whether to add that task to the lock's `Requests`. This cannot be left to the
+            coroutine, which `wait_for` cancels before its start if the timeout is 0.
+    """
+
+    def decorate(method: Method) -> Method:
+        @wraps(method)
+        async def run(asker: Task, /, *args: Any, **options: Any) -> Any:
+            helper = asyncio.current_task()
+            if helper is None or helper is asker:
+                return await method(*args, **options)
+            _ASKERS[helper] = asker
+            try:
+                return await method(*args, **options)
+            finally:
+                _ASKERS.pop(helper, None)
+
+        @wraps(method)
+        def call(self: Any, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
+            asker = None if asyncio._get_running_loop() is None else asyncio.current_task()
+            if asker is None:
+                return method(self, *args, **options)
+            if acquires:
+                self._requests.add(asker)
+            return run(asker, self, *args, **options)
+
+        if sys.version_info >= (3, 12):
+            return cast(Method, inspect.markcoroutinefunction(call))
+        marked = _MarkedMethod(method)
+        marked.call = call
+        return cast(Method, update_wrapper(marked, method))
+
+    return decorate
 
 
-def _callbacks(future: object) -> list[Any]:
-    return [callback for callback, _ in getattr(future, "_callbacks", None) or ()]
+class _MarkedMethod(partial[Any]):
+    """Python 3.11's substitute for `markcoroutinefunction`: `inspect` looks through a partial.
 
+    Attributes:
+        call: the plain function that runs instead of the `async def`.
+    """
 
-def _is_of_wait_for(callback: object) -> bool:
-    """Return whether this is the callback `_release_waiter(future)` of `wait_for` in 3.11."""
-    return type(callback) is partial and callback.func is vars(asyncio.tasks).get("_release_waiter")
+    call: Callable[..., Any]
 
+    def __call__(self, /, *args: Any, **options: Any) -> Any:
+        return self.call(*args, **options)
 
-def _woken_by(callback: Any) -> object:
-    """Return the task that a callback resumes, or the future that it completes, if it shows one."""
-    if _is_of_wait_for(callback):
-        return callback.args[0]
-    if getattr(callback, "__module__", None) == "asyncio.tasks" and callback.__closure__:
-        cells = dict(zip(callback.__code__.co_freevars, callback.__closure__, strict=True))
-        if cell := cells.get("outer") or cells.get("waiter"):  # of `shield`, `gather` or `wait`
-            return cell.cell_contents
-    is_wakeup = getattr(callback, "__name__", "").endswith("_wakeup")
-    return getattr(callback, "__self__", None) if is_wakeup else None
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        return self.func if instance is None else MethodType(self, instance)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.func, name)
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        return FunctionType  # `create_autospec` omits `self` only from the signature of a function

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from typing import Generic, TypeVar
-from weakref import ref
 
 from raftcoord.client.errors import LockLost
+from raftcoord.client.locks.askers import Requests
 from raftcoord.client.locks.holds import Hold
 from raftcoord.client.locks.owners import OwnerNames
 from raftcoord.client.locks.registry import HeldLock
@@ -114,7 +114,7 @@ class BaseLock(Handle, Generic[G]):
         self._spec = spec
         self._grants: dict[Hold, G] = {}
         self._entered: dict[Block | Hold, G] = {}
-        self._askers: set[ref[object]] = set()  # see `Hold.is_left_to`
+        self._requests = Requests()
         self._entering = EnteringBlocks()
         self._waits = PendingWaits()
 
@@ -162,7 +162,7 @@ class BaseLock(Handle, Generic[G]):
             if is_own and not hold.is_abandoned():
                 return grant
         held = [grant for grant in grants if not grant._is_released]
-        left = [grant for grant in held if grant._hold.is_left_to(caller, self._askers)]
+        left = [grant for grant in held if grant._hold.is_left_to(caller, self._requests)]
         if not left:
             return None
         return left[-1] if not to_release and left[-1]._hold.is_of_thread(caller) else left[0]

@@ -14,7 +14,7 @@ from types import FrameType
 from typing import Any, NamedTuple, TypeGuard, cast
 from weakref import ref
 
-from raftcoord.client.locks.askers import waiters_of
+from raftcoord.client.locks.askers import Requests
 from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime.interpreter import (
     Block,
@@ -34,14 +34,19 @@ class Caller(NamedTuple):
         runner: its task, or its thread outside a task.
         stack: None in a task and in the main thread, which serve no thread pool.
         job_holds: all holds under this name, if it is the name of a pool's job.
-        asker: the task that waits for the call, if `runner` is its helper; see `askers`.
+        askers: the tasks that `runner` helps, the nearest first; see `askers_of`.
     """
 
     owner: str
     runner: threading.Thread | asyncio.Task[Any]
     stack: Stack | None = None
     job_holds: set[ref[Hold]] | None = None
-    asker: asyncio.Task[Any] | None = None
+    askers: tuple[asyncio.Task[Any], ...] = ()
+
+    @property
+    def asker(self) -> asyncio.Task[Any] | None:
+        """The task for which the call is made, if that is not `runner`."""
+        return self.askers[-1] if self.askers else None
 
 
 def _is_task(runner: object) -> TypeGuard[asyncio.Task[Any]]:
@@ -89,7 +94,8 @@ class Hold:
     def __init__(self, spec: LockSpec, caller: Caller, block: Block | None) -> None:
         self.spec = spec
         self.block = block
-        self.owner, runner, stack, self.job_holds, asker = caller
+        self.owner, runner, stack, self.job_holds, _ = caller
+        asker = caller.asker
         self.process = os.getpid()
         self._runner = ref(runner)
         self._ends = itertools.count()
@@ -198,8 +204,10 @@ class Hold:
         """Return whether the acquire and this call are one task's, and a helper has run either."""
         if self.process != os.getpid():
             return False
+        if self._runner() in caller.askers:
+            return True
         if self._asker is None:
-            return caller.asker is not None and caller.asker is self._runner()
+            return False
         return self._asker() is (caller.asker or caller.runner) and self._has_runner_ended()
 
     def is_of_thread(self, caller: Caller) -> bool:
@@ -211,26 +219,16 @@ class Hold:
         if failed.job_holds is not None and failed._runner() is self._runner():
             self._excluded_job = failed.root
 
-    def add_asker_to(self, askers: set[ref[object]]) -> None:
-        """Add the task that has asked for this acquire, for as long as it exists."""
-        if _is_task(asker := (self._asker or self._runner)()):
-            askers.add(ref(asker, askers.discard))
-
-    def is_left_to(self, caller: Caller, askers: set[ref[object]]) -> bool:
-        """Return whether another caller may treat the hold as its own: its runner is gone.
-
-        Args:
-            askers: the tasks that have called an acquire of the lock object.
-        """
+    def is_left_to(self, caller: Caller, requests: Requests) -> bool:
+        """Return whether another caller may treat the hold as its own: its runner is gone."""
         if self.process != os.getpid() or self.is_in_generator():
             return False
         if self._have_runners_ended():
             return True
         if self._asker is not None and self._has_runner_ended():
             # A task that has asked for the lock itself is another request, and so are its subtasks.
-            runner = caller.runner
-            tasks = (runner, *waiters_of(runner)) if _is_task(runner) else ()
-            request = next((task for task in tasks if ref(task) in askers), None)
+            runner = caller.asker or caller.runner
+            request = requests.of(runner) if _is_task(runner) else None
             return request is None or request is self._asker()
         is_excluded = caller.stack is not None and caller.stack.root is self._excluded_job
         return self.is_of_thread(caller) and self.has_caller_finished() and not is_excluded

@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary, ref
 
 from raftcoord import arguments
 from raftcoord.client.errors import Misused
-from raftcoord.client.locks.askers import asker_of
+from raftcoord.client.locks.askers import askers_of
 from raftcoord.client.locks.holds import Caller, Hold
 from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime import jitter
@@ -56,7 +56,7 @@ class OwnerNames:
             known = self._tasks.get(task)
             if known is None:
                 known = self._tasks[task] = self._new_name()
-            return Caller(known, task, None, None, asker_of(task))
+            return Caller(known, task, None, None, askers_of(task))
         thread = threading.current_thread()
         stack = None if thread is threading.main_thread() else current_stack()
         if stack is not None and (resumed := self._generator_hold(stack, spec.paths)):

@@ -1,10 +1,11 @@
-"""A grant that a helper task has taken belongs to the task that awaits it, and its subtasks."""
+"""A grant that a helper task has taken belongs to the task that asked for it, and its subtasks."""
 
 import asyncio
+import inspect
 import logging
 import sys
 from contextlib import AsyncExitStack, suppress
-from unittest.mock import create_autospec
+from unittest.mock import Mock, create_autospec, patch
 
 import pytest
 
@@ -35,6 +36,21 @@ def in_eager_task(call):
     return asyncio.eager_task_factory(asyncio.get_running_loop(), call)
 
 
+async def in_task_awaited_later(call):
+    task = asyncio.create_task(call)
+    await asyncio.sleep(0.01)
+    return await task
+
+
+async def in_wrapping_task(call):
+    """Run the call as the task factory of a tracing library does."""
+
+    async def wrapper():
+        return await call
+
+    return await asyncio.create_task(wrapper())
+
+
 each_helper = pytest.mark.parametrize(
     "in_helper",
     [
@@ -43,10 +59,22 @@ each_helper = pytest.mark.parametrize(
         in_gather,
         in_wait,
         in_eager_task,
+        in_task_awaited_later,
+        in_wrapping_task,
         lambda call: asyncio.wait_for(asyncio.create_task(call), 5),
         lambda call: asyncio.wait_for(asyncio.shield(call), 5),
     ],
-    ids=["task", "shield", "gather", "wait", "eager", "wait_for", "wait_for-shield"],
+    ids=[
+        "task",
+        "shield",
+        "gather",
+        "wait",
+        "eager",
+        "later",
+        "wrapped",
+        "wait_for",
+        "wait_for-shield",
+    ],
 )
 
 
@@ -80,15 +108,11 @@ def test_subtasks_of_the_holder_use_its_grant(world, in_helper):
 @each_helper
 @pytest.mark.parametrize("wait", [0, 10])
 def test_request_whose_acquire_has_failed_owns_nothing(world, in_helper, wait):
-    async def subtask(lock):
-        await asyncio.sleep(0)  # an eager task starts before the request awaits it
-        return await clean_up(lock)
-
     async def request(lock):
         with suppress(LockTimeout, TimeoutError):
             await in_helper(lock.acquire(wait=wait))
         assert not await clean_up(lock)
-        assert not await in_helper(subtask(lock))
+        assert not await in_helper(clean_up(lock))
         with pytest.raises(NotHolder):
             await in_helper(lock.release())
 
@@ -97,6 +121,41 @@ def test_request_whose_acquire_has_failed_owns_nothing(world, in_helper, wait):
         grant = await in_helper(lock.try_lock())
         await asyncio.create_task(request(lock))
         assert lock.token == grant.token
+
+    world.run(scenario)
+
+
+async def time_out_at_once(lock):
+    await asyncio.wait_for(lock.acquire(), 0)
+
+
+async def time_out_in_block(lock):
+    async with asyncio.timeout(1), lock:
+        pass
+
+
+@pytest.mark.parametrize("fail", [time_out_at_once, time_out_in_block])
+def test_request_that_has_timed_out_owns_nothing(world, fail):
+    async def request(lock):
+        with pytest.raises(TimeoutError):
+            await fail(lock)
+        return await clean_up(lock)
+
+    async def scenario(client):
+        lock = client.lock("a")
+        await in_gather(lock.acquire())
+        assert not await asyncio.create_task(request(lock))
+
+    world.run(scenario)
+
+
+def test_helper_releases_for_a_coroutine_under_wait_for(world):
+    async def job(lock):
+        await lock.acquire()
+        return await asyncio.shield(lock.release())
+
+    async def scenario(client):
+        assert await asyncio.wait_for(job(client.lock("a")), 5)
 
     world.run(scenario)
 
@@ -178,8 +237,20 @@ def test_live_asker_gets_no_warning_about_a_missing_holder(world, caplog):
     assert not caplog.records
 
 
-def test_mock_of_a_lock_has_awaitable_methods():
-    asyncio.run(create_autospec(AsyncLock, instance=True).acquire())
+@pytest.mark.parametrize("name", ["acquire", "try_lock", "extend", "release"])
+def test_methods_and_their_mocks_are_coroutine_functions(world, name):
+    async def scenario(client):
+        lock = client.lock("a")
+        assert inspect.iscoroutinefunction(getattr(lock, name))
+        assert "self" not in inspect.signature(getattr(lock, name)).parameters
+        for mock in Mock(spec=AsyncLock), create_autospec(AsyncLock, instance=True):
+            await getattr(mock, name)()
+        for target in lock, AsyncLock:
+            for autospec in None, True:
+                with patch.object(target, name, autospec=autospec):
+                    await getattr(lock, name)()
+
+    world.run(scenario)
 
 
 async def take(lock):
