@@ -117,7 +117,8 @@ def _after_children(call: Callable[[], None], priority: int) -> None:
     They may rely on this process's members and locks. A higher priority comes first.
     """
     util = sys.modules.get("multiprocessing.util")
-    if util is None or util.is_exiting():
+    # If an exit function has imported multiprocessing, its finalizers never run.
+    if util is None or util.is_exiting() or not util.process.active_children():
         call()
     else:
         util.Finalize(None, call, exitpriority=priority)

@@ -115,9 +115,23 @@ def test_release_is_an_exit_function_from_the_import_of_the_package() -> None:
     assert printed.splitlines() == ["before the client", "released", "before the package"]
 
 
+WITH_CHILD = """
+import time
+from multiprocessing import Process, util
+Process(target=time.sleep, args=[60], daemon=True).start()
+util.Finalize(None, print, ["join"], exitpriority=0)
+"""
+
+
+def test_release_happens_if_an_exit_function_first_imports_multiprocessing() -> None:
+    program = WRAPPED_ATEXIT + "atexit.register(__import__, 'multiprocessing.pool')"
+    command = [sys.executable, "-c", program]
+    printed = subprocess.check_output(command, cwd=ROOT, text=True, timeout=WAIT_TIMEOUT)
+    assert "released" in printed.splitlines()
+
+
 def test_release_follows_an_earlier_exit_function_of_multiprocessing() -> None:
     """That function joins the child processes, which may rely on their parent's locks."""
-    joins = "from multiprocessing import util; util.Finalize(None, print, ['join'], exitpriority=0)"
-    command = [sys.executable, "-c", joins + WRAPPED_ATEXIT]
+    command = [sys.executable, "-c", WITH_CHILD + WRAPPED_ATEXIT]
     printed = subprocess.check_output(command, cwd=ROOT, text=True, timeout=WAIT_TIMEOUT)
     assert printed.splitlines()[-2:] == ["join", "released"]
