@@ -90,8 +90,8 @@ class Core:
         host, process = environment.process()
         self.owners = OwnerNames(self.name, host, process)
         self.registry = LockRegistry()
-        self.blocks = OpenBlocks(self.registry)
         self.background = environment.new_background()
+        self.blocks = OpenBlocks(self.registry, self.background)
         self._term = ReportedTerm()
         self.connection = self.new_connection()
         meta = ({"name": self.name} if self.name else {}) | {"host": host, "pid": process}

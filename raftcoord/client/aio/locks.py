@@ -13,6 +13,7 @@ from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.errors import LockTimeout, Misused
 from raftcoord.client.locks import fast_path
 from raftcoord.client.locks.askers import notes_asker
+from raftcoord.client.locks.closing import CLOSING, POLL_INTERVAL
 from raftcoord.client.locks.grants import BaseGrant, BaseLock
 from raftcoord.client.locks.holds import Hold
 from raftcoord.client.locks.owners import OwnerNames
@@ -57,9 +58,18 @@ class AsyncGrant(BaseGrant):
 
     def _handle_loss(self) -> Any:
         self.lost.set()
-        if self._scope is not None and not self._is_released:
-            self._scope.cancel()
+        self._cancel_block()
         return None if self._on_lost is None else self._on_lost(self)
+
+    def _cancel_block(self) -> None:
+        if self._scope is None or self._is_released:
+            return
+        is_kept = self._held.lost == CLOSING and not self._binding.core.blocks.is_wait_over
+        if is_kept and self._scope.is_cancelling():
+            # A second cancellation would abort the clean-up. But the block may survive the first.
+            asyncio.get_running_loop().call_later(POLL_INTERVAL, self._cancel_block)
+        else:
+            self._scope.cancel()
 
     async def extend(self) -> float:
         """Renew the lease now, for example before a step that must not be interrupted.
@@ -299,6 +309,11 @@ class _CancelScope:
         self._task = ref(task)  # a failed task refers to its variables, and so to the grant
         self._cancelling = task.cancelling()
         self._cancelled = self._has_exited = False
+
+    def is_cancelling(self) -> bool:
+        """Return whether the task has been cancelled inside the block."""
+        task = self._task()
+        return task is not None and task.cancelling() > self._cancelling
 
     def cancel(self) -> None:
         """Cancel the task unless it has left the block."""

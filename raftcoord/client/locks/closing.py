@@ -16,6 +16,7 @@ from typing import Final
 from raftcoord.client.errors import Misused
 from raftcoord.client.locks.holds import Hold
 from raftcoord.client.locks.registry import HeldLock, LockRegistry
+from raftcoord.client.runtime.background import Background
 
 CLOSING: Final = "its client is closing"
 """The reason of the loss that the blocks get."""
@@ -24,10 +25,16 @@ POLL_INTERVAL: Final = 0.01
 
 
 class OpenBlocks:
-    """The open blocks of one client's locks and elections."""
+    """The open blocks of one client's locks and elections.
 
-    def __init__(self, registry: LockRegistry) -> None:
+    Attributes:
+        is_wait_over: whether `end` has stopped waiting, so that the remaining locks are released.
+    """
+
+    def __init__(self, registry: LockRegistry, background: Background) -> None:
+        self.is_wait_over = False
         self._registry = registry
+        self._background = background
         self._is_ending = False
         self._closers: set[object] = set()
         self._told: list[HeldLock] = []  # a lost lock leaves the registry
@@ -43,8 +50,7 @@ class OpenBlocks:
         Args:
             task: the calling task; None for a caller that blocks its whole thread.
         """
-        thread = threading.current_thread()
-        if thread is threading.main_thread() and not thread.is_alive():
+        if not threading.current_thread().is_alive():
             return  # an exit function: the end of the process waits for no daemon thread
         self._closers.add(task or threading.get_ident())
 
@@ -67,4 +73,6 @@ class OpenBlocks:
             for held in filter(self._has_block, self._registry.held_locks()):
                 self._told.append(held)
                 held.mark_lost(CLOSING)
+            self._background.end_waits()  # a thread that waits cannot look at `lost`
             await asyncio.sleep(POLL_INTERVAL)
+        self.is_wait_over = True

@@ -15,6 +15,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from time import monotonic
 from typing import Any, Final, Generic, TypeVar
+from weakref import WeakSet
 
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime import threads, waits
@@ -35,7 +36,10 @@ class Job(Generic[T]):
 
     Attributes:
         error: exception raised by the work, if any.
+        is_wait: whether the job waits for other clients, so that `Background.end_waits` ends it.
     """
+
+    is_wait = False
 
     def __init__(self) -> None:
         self.error: BaseException | None = None
@@ -110,6 +114,13 @@ class Job(Generic[T]):
     def _stopped(self) -> None:
         """End the job if its task was cancelled, perhaps before its first step."""
         self.fail(Misused("the client was closed during the call", reason="closed"))
+
+    def stop(self) -> None:
+        """Cancel the work unless it has ended, and then wake its thread with an error."""
+        if not self._is_over and not self.is_cancelled:
+            self.cancel()
+            if self._task is None:
+                self._stopped()
 
     def cancel(self) -> None:
         """Stop or undo the work, because its thread has stopped waiting."""
@@ -206,6 +217,7 @@ class Background:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._jobs: deque[Job[Any]] = deque()
+        self._waits: WeakSet[Job[Any]] = WeakSet()
         self._woken_at = -math.inf
         self._woken_by = 0
         self._closed = self._is_exiting = self._is_over = False
@@ -243,6 +255,17 @@ class Background:
             undo: called with the result if the calling thread is interrupted.
         """
         return self.call(_CoroutineJob(coroutine, undo))
+
+    def wait(self, coroutine: Coroutine[Any, Any, T], undo: Undo[T] | None = None) -> T:
+        """Run a coroutine like `run`, as a wait for other clients that `end_waits` may end."""
+        job = _CoroutineJob(coroutine, undo)
+        job.is_wait = True
+        return self.call(job)
+
+    def end_waits(self) -> None:
+        """Make the current waits raise Misused. Call it in the background thread."""
+        for job in list(self._waits):
+            job.stop()
 
     def run_shielded(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine like `run`, but let it finish if the calling thread is interrupted."""
@@ -336,6 +359,8 @@ class Background:
     def _start(self, job: Job[Any]) -> None:
         if job.is_cancelled:
             return
+        if job.is_wait:
+            self._waits.add(job)
         try:
             job.start()
         except Exception as error:  # noqa: BLE001  # re-raised in the waiting thread

@@ -284,7 +284,7 @@ class Client(Forkable, Handle):
             UnknownTransaction: the cluster does not know the id. Never treat this as an abort.
             Forgotten: the record was deleted. A participant that has not finished rolls back.
         """
-        return self._core.background.run(fetch_transaction(self._core.connection, number, wait))
+        return self._core.background.wait(fetch_transaction(self._core.connection, number, wait))
 
     def saga(
         self,

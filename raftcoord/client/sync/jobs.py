@@ -28,6 +28,7 @@ class AcquireJob(Job[HeldLock]):
     ) -> None:
         super().__init__()
         self.loop: asyncio.AbstractEventLoop
+        self.is_wait = wait > 0
         self._locker = locker
         self._args = spec, owner, wait, key
         self._waits = waits
@@ -55,12 +56,8 @@ class AcquireJob(Job[HeldLock]):
 
     def interrupt(self) -> None:
         """See `Wait`."""
-        if self._is_over:
-            return
         self._is_interrupted = True
-        self.cancel()
-        if self._task is None:
-            self._stopped()
+        self.stop()
 
     def _stopped(self) -> None:
         if self._is_interrupted:

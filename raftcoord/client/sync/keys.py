@@ -88,7 +88,7 @@ class Mirror(Forkable, BaseMirror):
             TimeoutError: the mirror has not caught up in time.
         """
         replica = self._replica
-        replica.background.run(replica.wait_for(version, timeout))
+        replica.background.wait(replica.wait_for(version, timeout))
 
     def close(self) -> None:
         """Stop the updates and the calls of `on_change`. The last contents stay readable."""

@@ -117,7 +117,7 @@ class TrackedTransaction(BaseTracked):
         Raises:
             Forgotten: the retention has ended. This says nothing about the decision.
         """
-        return self._core.background.run(self._wait(seconds, until))
+        return self._core.background.wait(self._wait(seconds, until))
 
     def vote(self, participant: str, *, vote: Vote = "commit", result: Any = None) -> None:
         """Vote for a participant that has no URL or has responded with 202.

@@ -52,7 +52,7 @@ class BaseWatch(Handle, Generic[T]):
             await asyncio.sleep(0)  # an interrupted read puts its changes back in this turn
             return await read(self._timeout)
 
-        return self._core.background.run(in_order(), self._stream.put_back)
+        return self._core.background.wait(in_order(), self._stream.put_back)
 
     def close(self) -> None:
         """Stop watching and end the iteration."""

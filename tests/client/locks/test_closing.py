@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from raftcoord.client import LockLost, Misused
+from raftcoord.client import AsyncClient, LockLost, Misused
 from raftcoord.client.runtime import exits
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, drive
 from tests.project.runner import ROOT
@@ -102,6 +102,66 @@ def test_waiter_of_the_closing_client_enters_no_block(driver):
         await driver.join(waiting)
 
     driver.run(scenario)
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        lambda client, _: client.lock("busy", wait=None).acquire(),
+        lambda client, _: client.election("busy").lead().acquire(),
+        lambda client, _: next(client.watch("locks/idle")),
+        lambda client, _: client.keys.mirror("idle").wait_for(1 << 60),
+        lambda client, undecided: client.transaction_state(undecided.id, wait=None),
+    ],
+    ids=["lock", "election", "watch", "mirror", "transaction"],
+)
+def test_close_ends_the_wait_of_a_block(cluster, wait):
+    def work():
+        with client.lock("a"):
+            inside.set()
+            wait(client, undecided)
+
+    client = cluster.client()
+    inside = threading.Event()
+    with cluster.client() as other, other.lock("busy"), other.election("busy").lead():
+        with other.transaction(["p"]) as undecided, ThreadPoolExecutor(1) as pool:
+            working = pool.submit(work)
+            assert inside.wait(WAIT_TIMEOUT)
+            client.close()
+            with pytest.raises(Misused, match="closed"):
+                working.result()
+            undecided.rollback()
+        assert cluster.holders("a") == []
+
+
+@pytest.mark.parametrize("survives", [False, True])
+def test_close_lets_a_cancelled_task_clean_up(cluster, survives):
+    async def hold(client, inside, steps):
+        async with client.lock("a") as grant:
+            try:
+                inside.set()
+                await asyncio.Event().wait()
+            except asyncio.CancelledError:
+                await grant.lost.wait()
+                await asyncio.sleep(0)
+                steps.append("cleaned up")
+                if not survives:
+                    raise
+            asyncio.current_task().uncancel()
+            await asyncio.Event().wait()
+
+    async def main():
+        inside = asyncio.Event()
+        steps = []
+        async with AsyncClient(cluster.address) as client:
+            holding = asyncio.create_task(hold(client, inside, steps))
+            await inside.wait()
+            holding.cancel()
+        with pytest.raises(LockLost if survives else asyncio.CancelledError):
+            await holding
+        assert steps == ["cleaned up"]
+
+    asyncio.run(main())
 
 
 def test_lock_is_released_if_its_block_does_not_end_in_time(driver, monkeypatch):
