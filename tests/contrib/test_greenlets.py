@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftcoord.testing import MemoryCluster
+from tests.client.locks.test_closing import DAEMON_IN_BLOCK
 from tests.contrib.environment import Environment
 
 pytestmark = pytest.mark.slow
@@ -111,3 +112,11 @@ def test_a_forked_child_leaves_its_parents_connection_alone(
 ) -> None:
     program = PATCH[library] + FORK
     assert environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address) == "0 2\n"
+
+
+@pytest.mark.parametrize("library", PATCH)
+def test_close_in_an_exit_function_waits_for_no_block(
+    environment: Environment, raftcoord_cluster: MemoryCluster, library: str
+) -> None:
+    program = PATCH[library] + DAEMON_IN_BLOCK
+    environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address)
