@@ -10,6 +10,7 @@ of the two always sees the other.
 """
 
 import asyncio
+import logging
 import threading
 from typing import Final
 
@@ -17,6 +18,8 @@ from raftcoord.client.errors import Misused
 from raftcoord.client.locks.holds import Hold
 from raftcoord.client.locks.registry import HeldLock, LockRegistry
 from raftcoord.client.runtime.background import Background
+
+_log = logging.getLogger("raftcoord.client")
 
 CLOSING: Final = "its client is closing"
 """The reason of the loss that the blocks get."""
@@ -75,4 +78,7 @@ class OpenBlocks:
                 held.mark_lost(CLOSING)
             self._background.end_waits()  # a thread that waits cannot look at `lost`
             await asyncio.sleep(POLL_INTERVAL)
+        for held in () if self.is_wait_over else filter(self._has_block, self._told):
+            text = "closing the client releases %s although its block has not ended"
+            _log.warning(text, ", ".join(held.paths))
         self.is_wait_over = True

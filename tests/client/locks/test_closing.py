@@ -164,7 +164,7 @@ def test_close_lets_a_cancelled_task_clean_up(cluster, survives):
     asyncio.run(main())
 
 
-def test_lock_is_released_if_its_block_does_not_end_in_time(driver, monkeypatch):
+def test_lock_is_released_if_its_block_does_not_end_in_time(driver, monkeypatch, caplog):
     async def hold(step):
         with suppress(LockLost, Misused):
             async with driver.inside(driver.client.lock("a")) as grant:
@@ -181,6 +181,7 @@ def test_lock_is_released_if_its_block_does_not_end_in_time(driver, monkeypatch)
 
     monkeypatch.setattr(exits, "STOP_TIMEOUT", 0.1)
     driver.run(scenario)
+    assert caplog.text.count("releases locks/a although its block has not ended") == 1
 
 
 def test_own_block_and_bare_acquire_cause_no_wait(driver):
