@@ -63,6 +63,9 @@ class File(Protocol):
     def size(self) -> int:
         """Return the file's length in bytes."""
 
+    def follow(self) -> Callable[[], "Inode"]:
+        """Return a function that describes this very file, even once it is closed. Never blocks."""
+
     def close(self) -> None:
         """Close the file without syncing it."""
 
@@ -253,8 +256,21 @@ class RealFile:
     def size(self) -> int:
         return os.fstat(self._fd).st_size
 
+    def follow(self) -> Callable[[], Inode]:
+        return _follow(os.dup(self._fd))
+
     def close(self) -> None:
         os.close(self._fd)
+
+
+def _follow(descriptor: int) -> Callable[[], Inode]:
+    """Return a function that describes an open file, and owns its descriptor."""
+
+    def describe() -> Inode:
+        return _inode_of(os.fstat(descriptor))
+
+    weakref.finalize(describe, os.close, descriptor).atexit = False
+    return describe
 
 
 def _inode_of(found: os.stat_result) -> Inode:
@@ -291,13 +307,7 @@ class RealDisk:
         return _inode_of(os.stat(path))
 
     def follow(self, path: str) -> Callable[[], Inode]:
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-
-        def describe() -> Inode:
-            return _inode_of(os.fstat(descriptor))
-
-        weakref.finalize(describe, os.close, descriptor).atexit = False
-        return describe
+        return _follow(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
 
     def make_dir(self, path: str) -> None:
         try:

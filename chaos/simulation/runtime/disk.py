@@ -63,7 +63,7 @@ class Tree:
 
     Args:
         names: its part of the name table.
-        numbers: those that identify its files and folders, by path.
+        numbers: those that identify its folders, by path.
     """
 
     names: dict[str, Inode | None]
@@ -157,6 +157,9 @@ class SimFile:
 
     def size(self) -> int:
         return self._alive().cached.size
+
+    def follow(self) -> Callable[[], environment.Inode]:
+        return lambda: environment.Inode(1, id(self._inode))
 
     def close(self) -> None:
         """Do nothing: closing does not sync, and objects of a dead process may call this late."""
@@ -391,6 +394,8 @@ class SimDisk:
     def inode(self, path: str) -> environment.Inode:
         if not self.exists(path):
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+        if (file := self._names.get(path)) is not None:
+            return environment.Inode(1, id(file))
         if path not in self._numbers:
             self._last_number += 1
             self._numbers[path] = self._last_number

@@ -53,7 +53,6 @@ class Repair:
         self.last_replaced: str | None = None
         self.verifier = Verifier(core.environment, self._presumed_intact, self._found)
         core.log.folders.add(core.snapshots.folder)
-        core.log.folders.has_file(core.log.stored_files()[-1].path)
         self._missing: set[str] = set()
         """The damaged files that can come back, as a moved folder does."""
         self._has_adopted = False
@@ -79,6 +78,7 @@ class Repair:
         # Only during a suspension does the watermark cover all that this node has acknowledged.
         was_suspended = log.is_suspended
         watermark = log.watermark
+        has_last_file = log.file_check()
         guard_copy = log.guard_copy()
         restorations = log.folders.restorations
         # A deleted folder takes the journal's files from the oldest on, and a deleted spare file
@@ -94,7 +94,7 @@ class Repair:
             lost = {path for path in needed if path not in between and not exists(path)}
             if has_adopted or log.folder in displaced:
                 lost.update(journal)  # the names may belong to a stale copy
-            elif not log.folders.has_file(journal[-1]):
+            elif not has_last_file():
                 lost.add(journal[-1])
             missing.extend(path for path in needed if path in lost)
             if was_suspended:

@@ -2,9 +2,8 @@
 
 import errno
 import os
-from collections.abc import Callable
 
-from raftcoord.consensus.environment import Disk, Inode
+from raftcoord.consensus.environment import Disk
 from raftcoord.consensus.storage import recovery, segments
 from raftcoord.consensus.storage.segments import Owner, Watermark
 
@@ -63,7 +62,6 @@ class DataFolders:
         self._lock = f"{self._data}/lock"
         self._folders = {path: disk.follow(path) for path in (self._data, journal)}
         self._locked = {disk.inode(self._lock)} if disk.exists(self._lock) else set()
-        self._file: tuple[str, Callable[[], Inode]] | None = None
         self._was_parent_deleted = False
 
     def add(self, folder: str) -> None:
@@ -74,18 +72,6 @@ class DataFolders:
         """Return whether the path still leads to the folder that the node uses."""
         try:
             return self._disk.inode(path) == self._folders[path]()
-        except (FileNotFoundError, NotADirectoryError):
-            return False
-
-    def has_file(self, path: str) -> bool:
-        """Return whether the path leads to the same file as at the first of consecutive calls.
-
-        `rsync` replaces the files within a folder, and the node would go on writing to the old one.
-        """
-        try:
-            if self._file is None or self._file[0] != path:
-                self._file = (path, self._disk.follow(path))
-            return self._disk.inode(path) == self._file[1]()
         except (FileNotFoundError, NotADirectoryError):
             return False
 

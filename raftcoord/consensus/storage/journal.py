@@ -344,17 +344,31 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
 
         self._environment.run(allocate, done, lane="bulk")
 
+    def file_check(self) -> Callable[[], bool]:
+        """Return a job that tells whether the last file's path leads to the file that is written.
+
+        `rsync` replaces the files within a folder, and the node would go on writing to the old one.
+        """
+        disk, last = self._environment.disk, self.watermark.number
+        path, opened = self._stored[last].path, None
+        for segment in (*self._rolled, self._segment):
+            if segment.number == last and segment.file is not None:
+                with suppress(OSError):  # no descriptor is left; the next check may have one
+                    opened = segment.file.follow()
+        return lambda: disk.exists(path) and (opened is None or disk.inode(path) == opened())
+
     def guard_copy(self) -> Callable[[], None]:
         """Return a job that keeps a restart from accepting a stale copy of the synced records.
 
         It does nothing while the journal is in its place. See `DataFolders.guard` for its errors.
         """
-        folders, last = self.folders, self.stored_files()[-1].path
+        folders = self.folders
+        has_last_file = self.file_check()
         was_suspended = self.is_suspended
         arguments = (self.watermark, self._owner, self._preallocator.next_number)
 
         def guard() -> None:
-            if was_suspended or not folders.is_in_place(self.folder) or not folders.has_file(last):
+            if was_suspended or not folders.is_in_place(self.folder) or not has_last_file():
                 folders.guard(*arguments)
 
         return guard

@@ -186,11 +186,13 @@ def test_snapshot_that_went_into_a_copy_is_written_again() -> None:
     restarts_with(world, [])
 
 
-def test_file_that_is_replaced_within_its_folder_is_noticed() -> None:
+@pytest.mark.parametrize("earlier", [0, 4], ids=["first file", "new file"])
+def test_file_that_is_replaced_within_its_folder_is_noticed(earlier: int) -> None:
     """As by `rsync`."""
     world = cluster()
-    disk = world.disks["B"]
-    displace(world, f"{JOURNAL}/{disk.list(JOURNAL)[0]}", is_deleted=True, leaves_copy=True)
+    write(world, LARGE[:earlier])
+    last = world["B"].core.log.stored_files()[-1].path
+    displace(world, last, is_deleted=True, leaves_copy=True)
     write(world, ["second"])
     catch_up(world)
     restarts_with(world, ["second"])
