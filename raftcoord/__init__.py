@@ -10,7 +10,7 @@
 """
 
 import atexit
-from contextlib import ExitStack
+from contextlib import ExitStack as _ExitStack
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -29,7 +29,7 @@ __version__ = "0.7.0"
 
 # The client adds the release of its locks. atexit calls functions in reverse order, and the program
 # may register one that needs its locks before it first uses the client, which is imported lazily.
-_exit_calls = ExitStack()
+_exit_calls = _ExitStack()
 atexit.register(_exit_calls.close)
 
 # Without the names from the client, so that `import *` needs only the standard library.

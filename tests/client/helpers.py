@@ -13,3 +13,23 @@ def agree(ring: Any, members: dict[str, Any]) -> bool:
         [name for name, member in members.items() if member.range_of(key)] == [owner]
         for key, owner in ring.get_many(KEYS).items()
     )
+
+
+DAEMON_IN_BLOCK = """
+import atexit, sys, threading
+from raftcoord import Client
+from raftcoord.client.runtime import exits
+
+def work():
+    with client.lock("a"):
+        inside.set()
+        threading.Event().wait()
+
+exits.STOP_TIMEOUT = 3_600
+client = Client(sys.argv[1])
+atexit.register(client.close)
+inside = threading.Event()
+threading.Thread(target=work, daemon=True).start()
+inside.wait()
+"""
+"""A program that closes its client at exit, while a daemon thread holds a lock."""

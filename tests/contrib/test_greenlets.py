@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftcoord.testing import MemoryCluster
-from tests.client.locks.test_closing import DAEMON_IN_BLOCK
+from tests.client.helpers import DAEMON_IN_BLOCK
 from tests.contrib.environment import Environment
 
 pytestmark = pytest.mark.slow

@@ -49,9 +49,8 @@ class Requests:
 
     def of(self, task: Task) -> Task | None:
         """Return the calling task or its nearest creator that has asked for the lock, if any."""
-        return next(
-            (each() for each in (ref(task), *_ANCESTORS.get()) if each in self._tasks), None
-        )
+        living = filter(None, (task, *(each() for each in _ANCESTORS.get())))
+        return next((each for each in living if ref(each) in self._tasks), None)
 
 
 def askers_of(task: Task) -> tuple[Task, ...]:

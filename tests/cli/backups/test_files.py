@@ -143,6 +143,7 @@ def test_relative_file_needs_no_access_to_parent_folders(monkeypatch: pytest.Mon
     assert not any(map(os.path.isabs, replace.call_args.args))
 
 
+@pytest.mark.usefixtures("backup")
 def test_loop_of_links_is_rejected() -> None:
     Path("loop").symlink_to("loop")
     assert "symbolic links" in run("snapshot", "save", "loop", code=78)

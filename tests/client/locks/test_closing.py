@@ -12,6 +12,7 @@ import pytest
 from raftcoord.client import AsyncClient, LockLost, Misused
 from raftcoord.client.runtime import exits
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, drive
+from tests.client.helpers import DAEMON_IN_BLOCK
 from tests.project.runner import ROOT
 
 
@@ -233,25 +234,6 @@ def test_block_in_the_event_loop_that_close_blocks_causes_no_wait(cluster):
 
     client = cluster.client()
     asyncio.run(main())
-
-
-DAEMON_IN_BLOCK = """
-import atexit, sys, threading
-from raftcoord import Client
-from raftcoord.client.runtime import exits
-
-def work():
-    with client.lock("a"):
-        inside.set()
-        threading.Event().wait()
-
-exits.STOP_TIMEOUT = 3_600
-client = Client(sys.argv[1])
-atexit.register(client.close)
-inside = threading.Event()
-threading.Thread(target=work, daemon=True).start()
-inside.wait()
-"""
 
 
 def test_end_of_the_process_waits_for_no_block(cluster):

@@ -1,6 +1,7 @@
 """A grant that a helper task has taken belongs to the task that asked for it, and its subtasks."""
 
 import asyncio
+import gc
 import inspect
 import logging
 import sys
@@ -292,5 +293,26 @@ def test_helper_of_two_tasks_that_wait_for_each_other_gets_its_grant(world):
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+    world.run(scenario)
+
+
+def test_subtask_releases_after_its_creator_has_used_another_lock_and_ended(world):
+    async def scenario(client):
+        lock, later = client.lock("a"), []
+
+        async def finish():
+            await asyncio.sleep(1)
+            gc.collect()
+            return await lock.release()
+
+        async def step():
+            grant = await asyncio.shield(client.lock("b").acquire())
+            await grant.release()
+            later.append(asyncio.create_task(finish()))
+
+        await asyncio.shield(lock.acquire())
+        await asyncio.create_task(step())
+        assert await later[0]
 
     world.run(scenario)
