@@ -38,7 +38,16 @@ def test_only_the_probe_with_reached_waits_for_other_followers(nodes: OwnNodes) 
     # Addresses that lead nowhere stand for a stale DNS cache: both reach n1, but they are apart.
     nodes.hosts |= {"n2": "127.0.0.2", "n3": "127.0.0.2"}
     nodes.configure()
-    nodes.start(*NAMES, flags=("--init",))
+    nodes.start("n1", "n2", flags=("--init",))
+    nodes.ready("n1", "n2")
+
+    def has_moved_to_n1() -> bool:
+        nodes.ask("n2", "/v1/cluster/transfer", {"to": "n1"})
+        return nodes.leader() == "n1"
+
+    # n2 may have won the first election, and n3 could never reach it.
+    wait_for(has_moved_to_n1, "n1 to be the leader")
+    nodes.start("n3", flags=("--init",))
     nodes.ready(*NAMES)
 
     def probe() -> tuple[int, str | None]:
