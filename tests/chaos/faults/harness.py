@@ -96,7 +96,8 @@ class Cluster(Observer):
     def inject(self, fault: str, effect: Callable[["Cluster"], object]) -> None:
         """Inject the fault with one seed after another until it has the effect."""
         loop = self.world.loop
-        patience = 8.0 if fault.startswith("flip") else 4.0  # corruption is found at a restart
+        # Corruption is found at a restart, and a folder stays hidden for up to 6 s.
+        patience = 8.0 if fault.startswith(("flip", "hide")) else 4.0
         for seed in range(20):
             nemesis = Nemesis(self.world, [Step(0.0, fault, seed)])
             self._nemeses.append(nemesis)

@@ -39,6 +39,11 @@ def replaced_a_file(cluster: Cluster) -> bool:
     return any("has replaced" in note for note in cluster.notes)
 
 
+def got_its_folder_back(cluster: Cluster) -> object:
+    has_recovered = any(note.endswith(" again") for note in cluster.notes)
+    return has_recovered and cluster.counted("damaged_files")
+
+
 def failed_on_io_error(cluster: Cluster) -> object:
     return cluster.exited("Input/output error")
 
@@ -136,6 +141,8 @@ EFFECTS: dict[str, Effect] = TEMPORARY | {
     "flip_snapshot": rejected_its_data_and_rejoined,
     "flip_running": replaced_a_file,
     "flip_needed_snapshot": replaced_a_file,
+    "delete_folder": got_its_folder_back,
+    "hide_folder": got_its_folder_back,
     "flip_tail": lambda c: c.tail_was_cut,
     "flip_needed_tail": lambda c: c.tail_was_cut,
     "drift": lambda c: c.clock_error() > 0.001 and c.world.clocks_honest,
