@@ -483,17 +483,16 @@ class Node:
     def _synced(self, _: Any, error: BaseException | None) -> None:
         now = self._environment.monotonic()
         elapsed = now - self._sync_began
-        # The periods exclude the time for which the process was paused.
-        seconds = min(elapsed, (self._periods + 1) * PERIOD)
         self._syncing = False
-        self._periods = 0
         self._syncs.add(elapsed)
         if elapsed > RECORD_THRESHOLD:
             self.raft.slowness.took("sync", self._sync_began, now)
-        raft = self._raft
-        if self._stopped or raft is None:
+        if self._stopped:
             return
-        each = seconds / self._journal.syncs_of_job()
+        raft = self.raft
+        # The periods exclude the time for which the process was paused.
+        each = min(elapsed, (self._periods + 1) * PERIOD) / self._journal.syncs_of_job()
+        self._periods = 0
         before = self._last_sync_seconds
         self._last_sync_seconds = each
         raft.core.sync_seconds = longest = max(each, before)

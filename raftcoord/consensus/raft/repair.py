@@ -79,7 +79,7 @@ class Repair:
         was_suspended = log.is_suspended
         watermark = log.watermark
         has_last_file = log.file_check()
-        guard_copy = log.guard_copy()
+        guard_copy = log.guard_copy() if was_suspended else None
         restorations = log.folders.restorations
         # A deleted folder takes the journal's files from the oldest on, and a deleted spare file
         # becomes the newest. Looking for those in between would only occupy the lane.
@@ -97,7 +97,7 @@ class Repair:
             elif not has_last_file():
                 lost.add(journal[-1])
             missing.extend(path for path in needed if path in lost)
-            if was_suspended:
+            if guard_copy is not None:
                 guard_copy()
             if was_suspended or log.folder not in displaced:
                 log.folders.restore(displaced, watermark)
@@ -105,6 +105,8 @@ class Repair:
         def done(_: None, error: BaseException | None) -> None:
             self._is_looking = False
             self._look_at = core.now() + LOOK_INTERVAL
+            if not (displaced or missing or error or self.damaged or log.is_suspended):
+                return
             with core.stop_on_error():
                 if log.folder in displaced and log.folders.restorations > restorations:
                     text = "%s: writing to %s again; if it was moved, never start on the moved copy"

@@ -94,7 +94,7 @@ class Replication:
             return
         durable = {name: follower.match_index for name, follower in core.followers.items()}
         if core.is_voter():
-            durable[core.me] = core.log.counted_index
+            durable[core.me] = core.log.synced_index
         commit = replication.committed_index(
             match=durable,
             voters=core.voters,

@@ -7,7 +7,6 @@ write.
 """
 
 from collections.abc import Callable, Iterable
-from copy import copy
 from functools import partial
 from itertools import takewhile
 from math import inf
@@ -60,6 +59,7 @@ class JournalWriter:
         position: number of appended records that need a sync. Commit records and sync markers do
             not count: they go with the next batch, so an idle cluster writes nothing.
         dirty: whether any record needs a sync and is not part of a job yet.
+        is_suspended: whether nothing becomes durable; see `suspend`.
         synced: position up to which all records are durable.
         synced_index: log index up to which all entries are durable.
         first_index: index of the log's first entry.
@@ -78,6 +78,7 @@ class JournalWriter:
         """Continue in `segment`, after the recovered records."""
         self.position = 0
         self.dirty = False
+        self.is_suspended = False
         self.synced = 0
         self.synced_index = self.last_index = found.contents.last
         self._environment = environment
@@ -117,29 +118,25 @@ class JournalWriter:
             return False
         return self.first_in_file <= self.last_index or not self._segment.ready
 
-    @property
-    def is_suspended(self) -> bool:
-        """Whether nothing becomes durable; see `suspend`."""
-        return self._counts_from == inf
-
     def suspend(self) -> None:
         """Stop writing until `resume` or a replacement, because a restart would lack a file.
 
         The running job no longer counts, and the earlier records are no longer safe either. So
-        `position` grows, and `synced` reaches it only after the suspension.
+        `synced_index` drops, and `synced` stays behind `position` until a later sync counts.
         """
+        self.is_suspended = True
         self.position += 1
+        self.synced_index = 0
         self._counts_from = inf
 
     def resume(self) -> None:
         """Continue writing, because a restart would find all files again."""
         self._append(Kind.COMMIT, records.number(self._contents.commit))  # any record to be synced
-        self._counts_from = self.position
+        self._end_suspension()
 
-    @property
-    def counted_index(self) -> int:
-        """`synced_index`, or 0 from a suspension until the first sync after it."""
-        return self.synced_index if self.synced >= self._counts_from else 0
+    def _end_suspension(self) -> None:
+        self.is_suspended = False
+        self._counts_from = self.position
 
     @property
     def watermark(self) -> Watermark:
@@ -271,7 +268,7 @@ class JournalWriter:
         self.position += 1
         self.dirty = True
         if self.is_suspended:
-            self._counts_from = self.position
+            self._end_suspension()
         self._rolled.append(self._segment)
         self._batch = _Batch(segment, 0, [], publish=publish)
         self._batches = [self._batch]
@@ -351,12 +348,12 @@ class JournalWriter:
             raise error
         if not self._job:  # a probe
             return
-        last = self._job[-1]
         for batch in self._job:
             file = self._stored.get(batch.segment.number) or self._add_stored(batch.segment)
             assert file.end == batch.offset, "a file is written without gaps"
             file.end += len(batch.written)
             file.crc = crc32(batch.written, file.crc)
+        last = batch
         self._job = []
         assert self.synced <= last.position <= self.position, "syncs end in the order of writing"
         if last.position >= self._counts_from:
@@ -379,7 +376,7 @@ class JournalWriter:
 
     def stored_files(self) -> list[StoredFile]:
         """Return the files that a restart would read, as far as they are synced now."""
-        return [copy(file) for file in self._stored.values()]
+        return [StoredFile(it.path, it.size, it.end, it.crc) for it in self._stored.values()]
 
     def _close_rolled(self) -> None:
         waiting = {batch.segment.number for batch in self._batches}

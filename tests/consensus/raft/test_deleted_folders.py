@@ -434,7 +434,7 @@ def crash(folder: str, compacts: bool, number: int, rng: Random | None) -> str:
 
     if not killed(run):
         return "no crash"
-    acknowledged = log.synced_index
+    acknowledged = max(log.synced_index, acknowledged_by_b(world))  # a suspension resets the first
     disk.crash(rng, power=rng is not None)
     world.kill("B")
     if not disk.exists(JOURNAL):
