@@ -110,7 +110,8 @@ def create_journal(
     Raises DataMissing instead of founding a cluster beside a snapshot, which may be the only copy
     of an earlier cluster's state.
     """
-    disk, snapshots = environment.disk, _snapshots_path(settings)
+    disk = environment.disk
+    snapshots = _snapshots_path(settings)
     base: list[Entry] = [(NO_OP, 0, 0)]
     if first is not None:
         if disk.exists(snapshots) and any(it.endswith(".snap") for it in disk.list(snapshots)):

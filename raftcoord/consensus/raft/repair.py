@@ -73,7 +73,9 @@ class Repair:
 
     def _look(self) -> None:
         """Look for lost folders and files in the bulk lane, restore the folders, and repair."""
-        core, log, needed = self._core, self._core.log, self._needed()
+        core = self._core
+        log = core.log
+        needed = self._needed()
         journal = [file.path for file in log.stored_files()]
         # Only during a suspension does the watermark cover all that this node has acknowledged.
         was_suspended = log.is_suspended
@@ -109,9 +111,7 @@ class Repair:
                 return
             with core.stop_on_error():
                 if log.folder in displaced and log.folders.restorations > restorations:
-                    text = "%s: writing to %s again; if it was moved, never start on the moved copy"
-                    _log.warning(text, core.me, log.folder)
-                    self._has_adopted = True
+                    self._note_adoption()
                 is_unchanged = self._needed().keys() <= needed.keys() and not log.is_replacing
                 is_complete = is_unchanged and error is None and not displaced
                 self._update_damage(needed, missing, is_complete=is_complete)
@@ -130,9 +130,16 @@ class Repair:
         self._is_looking = True
         core.environment.run(look, done, lane="bulk")
 
+    def _note_adoption(self) -> None:
+        """Record that the folder at the journal's path is this node's again, and warn of a copy."""
+        text = "%s: writing to %s again; if it was moved, never start on the moved copy"
+        _log.warning(text, self._core.me, self._core.log.folder)
+        self._has_adopted = True
+
     def _lacks_any(self, missing: list[str]) -> bool:
         """Return whether a restart after the next sync would need one of these files."""
-        core, marker = self._core, self._core.log.snapshot
+        core = self._core
+        marker = core.log.snapshot
         paths = [] if core.log.is_replacing else [file.path for file in core.log.stored_files()]
         if marker is not None:
             paths.append(core.snapshots.path(marker))

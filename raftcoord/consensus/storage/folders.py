@@ -88,7 +88,8 @@ class DataFolders:
         Raises:
             OSError: also if the journal at the path is no such copy, or another process uses it.
         """
-        disk, folder = self._disk, self._journal
+        disk = self._disk
+        folder = self._journal
         if not segments.has_journal(disk, folder):
             return
         numbers = recovery.numbered_files(disk.list(folder)).values()

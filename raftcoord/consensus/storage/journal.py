@@ -335,8 +335,10 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
 
     def allocate_replacement(self, done: JobDone) -> None:
         """Allocate a `Replacement` in the bulk lane, and pass it to `done`."""
-        disk, folder = self._environment.disk, self.folder
-        path, size = f"{self._segment.path}.tmp", max(self.segment_bytes, self._replacement_bytes)
+        disk = self._environment.disk
+        folder = self.folder
+        path = f"{self._segment.path}.tmp"
+        size = max(self.segment_bytes, self._replacement_bytes)
 
         def allocate() -> Replacement:
             file = prepare(disk, folder, path, None, size)
@@ -349,8 +351,10 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
 
         `rsync` replaces the files within a folder, and the node would go on writing to the old one.
         """
-        disk, last = self._environment.disk, self.watermark.number
-        path, opened = self._stored[last].path, None
+        disk = self._environment.disk
+        last = self.watermark.number
+        path = self._stored[last].path
+        opened = None
         for segment in (*self._rolled, self._segment):
             if segment.number == last and segment.file is not None:
                 with suppress(OSError):  # no descriptor is left; the next check may have one
