@@ -18,7 +18,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from chaos.simulation.cluster.holder import Holder
-from chaos.simulation.cluster.recovery import heal_member, heal_world
+from chaos.simulation.cluster.recovery import heal_member, heal_world, recovery_time
 from chaos.simulation.faults.data_loss import is_intact
 from chaos.simulation.runtime.disk import CALLS
 from raftcoord.consensus.raft.core import HANG
@@ -46,13 +46,11 @@ def check_progress(world: World, nemesis: Nemesis) -> None:
         heal_world(world)
         majority = _pick_majority(world, rng) or sorted(world.members)
     world.note_fault(NAME, f"the majority is {' '.join(majority)}")
-    world.loop.net.heal_all(set(world.hosts).difference(majority))
-    for name in majority:
-        heal_member(world, name)
     for member in world.members.values():
         member.disk.disarm()  # the nemesis expects these exits only for a moment
         if member.env is not None:
             member.env.forks_wait = False  # a crowded leader rejects new sessions by design
+    heal_majority(world, majority)
 
     sync, round_trip = rng.choice(world.profile.lasting_syncs), rng.choice(ROUND_TRIPS)
     round_trip = min(round_trip, world.profile.election_timeout)  # the bound demands it
@@ -88,6 +86,18 @@ def _pick_majority(world: World, rng: Random) -> list[str]:
     if rng.random() < 0.5:
         usable.sort(key=lambda name: name == world.leader())
     return sorted(usable[:size]) if len(usable) >= size else []
+
+
+def heal_majority(world: World, majority: Sequence[str]) -> None:
+    """End the faults of these members and of their links, and run until those links deliver."""
+    net, names = world.loop.net, set(majority)
+    net.heal_all(world.hosts.keys() - names)
+    for name in majority:
+        heal_member(world, name)
+    # TCP retransmits up to a second after a partition has ended. Until then, these members cannot
+    # reach each other, although one of them may open a session through a leader outside.
+    what = "the majority's links deliver again"
+    world.until(lambda: not net.holds_bytes(names), recovery_time(world), what)
 
 
 def slow_disks(world: World, names: Sequence[str], sync: float) -> None:

@@ -78,6 +78,11 @@ class Links:
         """Return whether traffic from `a` to `b` is blocked."""
         return (a, b) in self._cuts
 
+    def holds_bytes(self, hosts: Set[str]) -> bool:
+        """Return whether bytes between two of these hosts still wait for their delivery."""
+        ends = (end for end in self._endpoints if end.held)
+        return any({end.host.name, end.peer.host.name} <= hosts for end in ends)
+
     def heal_all(self, except_at: Set[str] = frozenset()) -> None:
         """End all link faults, except on the links of these hosts."""
         for faults in (self._slow, self._narrow, self._damage):

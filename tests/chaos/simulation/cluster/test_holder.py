@@ -1,10 +1,11 @@
-"""The judge of progress excuses an outage only while a fault withholds entries."""
+"""The judge of progress counts an outage unless a fault keeps the log from the majority."""
 
 from contextlib import nullcontext
 
 import pytest
 
 from chaos.simulation.cluster.holder import Holder
+from chaos.simulation.lasting_faults import heal_majority
 from chaos.simulation.violation import Violation
 from tests.chaos.simulation.idle_cluster import cluster
 
@@ -24,3 +25,15 @@ def test_outage_counts_unless_the_majority_lacks_entries(withheld_from, seconds,
         world.withheld_until[victim] = world.loop.time() + seconds
         with nullcontext() if is_excused else pytest.raises(Violation, match="commits no renewal"):
             holder.check(3 * BOUND)
+
+
+def test_healed_majority_has_received_what_its_partition_delayed():
+    with cluster() as (world, (leader, follower, other)):
+        net = world.loop.net
+        net.cut(leader, follower)
+        net.cut(leader, other)
+        world.run(1.0)
+        assert net.holds_bytes({leader, follower})
+        heal_majority(world, [leader, follower])
+        assert not net.holds_bytes({leader, follower})
+        assert net.holds_bytes({leader, other})
