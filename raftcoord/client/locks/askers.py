@@ -28,8 +28,8 @@ Task = asyncio.Task[Any]
 
 _ASKERS: Final[dict[Task, Task]] = {}
 """Helper → asker, while the helper runs a method with `notes_asker`."""
-_ANCESTORS: Final = ContextVar[tuple[ref[Task], ...]]("raftcoord_requests", default=())
-"""Those of the current task and its creators that have asked for any lock, the nearest first."""
+_NEAREST: Final = ContextVar[dict[ref["Requests"], ref[Task]]]("raftcoord_requests")
+"""For each lock, the nearest among the current task and its creators that has asked for it."""
 _HAS_WAIT_FOR_TASKS: Final = sys.version_info < (3, 12)
 
 
@@ -43,14 +43,18 @@ class Requests:
         """Record the current task, or else the task that it helps."""
         task = (helper, *askers_of(helper))[-1]
         self._tasks.add(ref(task, self._tasks.discard))
-        ancestors = _ANCESTORS.get()
-        if ref(task) not in ancestors:
-            _ANCESTORS.set((ref(task), *(each for each in ancestors if each() is not None)))
+        nearest = _NEAREST.get({})
+        if nearest.get(ref(self)) != ref(task):
+            # The creator's context shares the dict, so it must not change.
+            others = {lock: asker for lock, asker in nearest.items() if lock() is not None}
+            _NEAREST.set(others | {ref(self): ref(task)})
 
-    def of(self, task: Task) -> Task | None:
-        """Return the calling task or its nearest creator that has asked for the lock, if any."""
-        living = filter(None, (task, *(each() for each in _ANCESTORS.get())))
-        return next((each for each in living if ref(each) in self._tasks), None)
+    def of(self, task: Task) -> ref[Task] | None:
+        """Return the calling task or its nearest creator that has asked for the lock, if any.
+
+        The reference may be dead: a request's clean-up can outlive the request's task.
+        """
+        return ref(task) if ref(task) in self._tasks else _NEAREST.get({}).get(ref(self))
 
 
 def askers_of(task: Task) -> tuple[Task, ...]:

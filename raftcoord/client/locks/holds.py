@@ -229,7 +229,7 @@ class Hold:
             # A task that has asked for the lock itself is another request, and so are its subtasks.
             runner = caller.asker or caller.runner
             request = requests.of(runner) if _is_task(runner) else None
-            return request is None or request is self._asker()
+            return request is None or request == self._asker
         is_excluded = caller.stack is not None and caller.stack.root is self._excluded_job
         return self.is_of_thread(caller) and self.has_caller_finished() and not is_excluded
 

@@ -126,6 +126,25 @@ def test_request_whose_acquire_has_failed_owns_nothing(world, in_helper, wait):
     world.run(scenario)
 
 
+def test_clean_up_that_outlives_its_failed_request_owns_nothing(world):
+    async def clean_up_later(lock):
+        await asyncio.sleep(1)
+        gc.collect()
+        return await clean_up(lock)
+
+    async def request(lock):
+        assert await lock.try_lock() is None
+        return asyncio.create_task(clean_up_later(lock))
+
+    async def scenario(client):
+        lock = client.lock("a")
+        await asyncio.shield(lock.acquire())
+        cleaning = await asyncio.create_task(request(lock))
+        assert not await cleaning
+
+    world.run(scenario)
+
+
 async def time_out_at_once(lock):
     await asyncio.wait_for(lock.acquire(), 0)
 
