@@ -63,8 +63,8 @@ class File(Protocol):
     def size(self) -> int:
         """Return the file's length in bytes."""
 
-    def follow(self) -> Callable[[], "Inode"]:
-        """Return a function that describes this very file, even once it is closed. Never blocks."""
+    def inode(self) -> "Inode":
+        """Return the description of this file from when it was opened. Never blocks or fails."""
 
     def close(self) -> None:
         """Close the file without syncing it."""
@@ -184,6 +184,7 @@ class RealFile:
         if create:
             flags |= os.O_CREAT | os.O_EXCL
         self._fd = os.open(path, flags, 0o600)
+        self._inode = _inode_of(os.fstat(self._fd))
 
     def write(self, data: bytes) -> None:
         view = memoryview(data)
@@ -256,21 +257,11 @@ class RealFile:
     def size(self) -> int:
         return os.fstat(self._fd).st_size
 
-    def follow(self) -> Callable[[], Inode]:
-        return _follow(os.dup(self._fd))
+    def inode(self) -> Inode:
+        return self._inode
 
     def close(self) -> None:
         os.close(self._fd)
-
-
-def _follow(descriptor: int) -> Callable[[], Inode]:
-    """Return a function that describes an open file, and owns its descriptor."""
-
-    def describe() -> Inode:
-        return _inode_of(os.fstat(descriptor))
-
-    weakref.finalize(describe, os.close, descriptor).atexit = False
-    return describe
 
 
 def _inode_of(found: os.stat_result) -> Inode:
@@ -307,7 +298,13 @@ class RealDisk:
         return _inode_of(os.stat(path))
 
     def follow(self, path: str) -> Callable[[], Inode]:
-        return _follow(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+
+        def describe() -> Inode:
+            return _inode_of(os.fstat(descriptor))
+
+        weakref.finalize(describe, os.close, descriptor).atexit = False
+        return describe
 
     def make_dir(self, path: str) -> None:
         try:

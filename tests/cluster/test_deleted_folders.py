@@ -1,6 +1,7 @@
 """Real nodes under write load whose folders are deleted or moved."""
 
 import os
+import resource
 import shutil
 import signal
 import tempfile
@@ -19,6 +20,7 @@ from raftcoord.consensus.storage.segments import Watermark
 from raftcoord.consensus.storage.snapshots import Snapshots
 from raftcoord.errors import RaftcoordError
 from tests.cluster.own_nodes import NAMES, OwnNodes
+from tests.platforms import require_linux
 
 pytestmark = pytest.mark.slow
 
@@ -152,6 +154,18 @@ def test_node_that_stops_before_it_notices_a_stale_copy_does_not_start_on_it(
     assert (status, "If the original folder exists, put it back" in output) == (65, True), output
     shutil.copytree(away, data, dirs_exist_ok=True)
     restart_keeps(nodes, [1])
+
+
+def test_node_without_a_free_descriptor_notices_its_replaced_file(nodes: OwnNodes) -> None:
+    require_linux("prlimit")
+    nodes.begin("n1")
+    node, copy = nodes.running["n1"], nodes.folder / "copy"
+    with frozen(nodes, "n1"):
+        resource.prlimit(node.pid, resource.RLIMIT_NOFILE, (3, 3))
+        for path in list((nodes.folder / "data-n1/journal").glob("*.log")):
+            shutil.copy(path, copy)
+            copy.rename(path)
+    wait_for(lambda: "acknowledges no writes" in node.log.read_text(), "the suspension", 15)
 
 
 def test_emptied_node_that_stops_during_its_repair_rejoins(nodes: OwnNodes) -> None:

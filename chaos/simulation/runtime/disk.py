@@ -158,8 +158,8 @@ class SimFile:
     def size(self) -> int:
         return self._alive().cached.size
 
-    def follow(self) -> Callable[[], environment.Inode]:
-        return lambda: environment.Inode(1, id(self._inode))
+    def inode(self) -> environment.Inode:
+        return environment.Inode(1, id(self._inode))
 
     def close(self) -> None:
         """Do nothing: closing does not sync, and objects of a dead process may call this late."""

@@ -55,6 +55,10 @@ class Repair:
         core.log.folders.add(core.snapshots.folder)
         self._missing: set[str] = set()
         """The damaged files that can come back, as a moved folder does."""
+        self._swapped: frozenset[str] = frozenset()
+        """The journal's paths that have led to another file. They stay lost, because only the last
+        file can be compared with its path, and only while it is open.
+        """
         self._has_adopted = False
         """Whether the journal's folder is a new one, in which no replacement has begun yet."""
         self._is_looking = False
@@ -87,6 +91,7 @@ class Repair:
         # becomes the newest. Looking for those in between would only occupy the lane.
         between = set() if self.damaged else set(journal[1:-1])
         has_adopted = self._has_adopted
+        swapped = set(self._swapped)
         displaced: list[str] = []
         missing: list[str] = []
 
@@ -97,8 +102,8 @@ class Repair:
             if has_adopted or log.folder in displaced:
                 lost.update(journal)  # the names may belong to a stale copy
             elif not has_last_file():
-                lost.add(journal[-1])
-            missing.extend(path for path in needed if path in lost)
+                (swapped if exists(journal[-1]) else lost).add(journal[-1])
+            missing.extend(path for path in needed if path in lost or path in swapped)
             if guard_copy is not None:
                 guard_copy()
             if was_suspended or log.folder not in displaced:
@@ -107,6 +112,7 @@ class Repair:
         def done(_: None, error: BaseException | None) -> None:
             self._is_looking = False
             self._look_at = core.now() + LOOK_INTERVAL
+            self._swapped = frozenset(swapped.intersection(needed))
             if not (displaced or missing or error or self.damaged or log.is_suspended):
                 return
             with core.stop_on_error():
@@ -120,15 +126,19 @@ class Repair:
                 elif was_suspended and log.is_suspended and is_complete:
                     log.resume()
                     core.host.wake()
-                if error is not None:
-                    self._log_failure(str(error))
-                elif log.is_suspended and not was_suspended:
-                    self._look()
-                elif self._is_attempt_due():
-                    self._attempt()
+                self._take_next_step(error, was_suspended=was_suspended)
 
         self._is_looking = True
         core.environment.run(look, done, lane="bulk")
+
+    def _take_next_step(self, error: BaseException | None, *, was_suspended: bool) -> None:
+        """After a look, report its error, look again to guard a stale copy, or begin a repair."""
+        if error is not None:
+            self._log_failure(str(error))
+        elif self._core.log.is_suspended and not was_suspended:
+            self._look()
+        elif self._is_attempt_due():
+            self._attempt()
 
     def _note_adoption(self) -> None:
         """Record that the folder at the journal's path is this node's again, and warn of a copy."""

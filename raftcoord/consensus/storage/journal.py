@@ -357,9 +357,8 @@ class Journal(JournalWriter, pysyncobj.journal.Journal):
         opened = None
         for segment in (*self._rolled, self._segment):
             if segment.number == last and segment.file is not None:
-                with suppress(OSError):  # no descriptor is left; the next check may have one
-                    opened = segment.file.follow()
-        return lambda: disk.exists(path) and (opened is None or disk.inode(path) == opened())
+                opened = segment.file.inode()
+        return lambda: disk.exists(path) and (opened is None or disk.inode(path) == opened)
 
     def guard_copy(self) -> Callable[[], None]:
         """Return a job that keeps a restart from accepting a stale copy of the synced records.

@@ -198,6 +198,32 @@ def test_file_that_is_replaced_within_its_folder_is_noticed(earlier: int) -> Non
     restarts_with(world, ["second"])
 
 
+@pytest.mark.parametrize("is_new_file_synced", [False, True])
+def test_replaced_file_stays_lost_after_it_is_closed(is_new_file_synced: bool) -> None:
+    world = cluster()
+    core, log = world["B"].core, world["B"].core.log
+    world.members["B"].environment.hold("fork")  # the repair waits for its snapshot
+    look(world)
+    displace(world, log.stored_files()[-1].path, is_deleted=True, leaves_copy=True)
+
+    def append(payload: str) -> None:
+        world.propose("A", payload)
+        world.tick("A")
+        core.add_entry(*world["A"].core.entries[-1])
+
+    append(LARGE[0])
+    sync = None if is_new_file_synced else log.next_job()
+    append("x" * 1400)  # begins the next file
+    sync = sync or log.next_job()
+    world.now += repair.LOOK_INTERVAL
+    world["B"].repair.check()
+    assert log.is_suspended
+    sync()
+    log.job_done(None)
+    look(world)
+    assert log.is_suspended
+
+
 @pytest.mark.parametrize("other", ["another node", "later files"])
 def test_other_data_at_the_path_is_neither_adopted_nor_changed(other: str) -> None:
     world = cluster()
