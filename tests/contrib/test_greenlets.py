@@ -114,9 +114,26 @@ def test_a_forked_child_leaves_its_parents_connection_alone(
     assert environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address) == "0 2\n"
 
 
+WAITS_BRIEFLY = """
+import logging
+logging.basicConfig(stream=sys.stdout)
+exits.STOP_TIMEOUT = 0.1
+"""
+"""Before 0.40.1, eventlet's current thread is still alive in an exit function, so `close` waits."""
+
+
+def eventlet_version(environment: Environment) -> tuple[int, ...]:
+    program = "from importlib.metadata import version; print(version('eventlet'))"
+    return tuple(map(int, environment.run("-c", program).split(".")))
+
+
 @pytest.mark.parametrize("library", PATCH)
 def test_close_in_an_exit_function_waits_for_no_block(
     environment: Environment, raftcoord_cluster: MemoryCluster, library: str
 ) -> None:
     program = PATCH[library] + DAEMON_IN_BLOCK
-    environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address)
+    is_limit_stated = library == "eventlet" and eventlet_version(environment) < (0, 40, 1)
+    if is_limit_stated:
+        program += WAITS_BRIEFLY
+    output = environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address)
+    assert ("its block has not ended" in output) == is_limit_stated
