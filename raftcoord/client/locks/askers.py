@@ -21,40 +21,51 @@ from contextvars import ContextVar
 from functools import partial, update_wrapper, wraps
 from types import FunctionType, MethodType
 from typing import Any, Final, TypeVar, cast
-from weakref import ref
+from weakref import WeakKeyDictionary, WeakSet, ref
 
 Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 Task = asyncio.Task[Any]
 
 _ASKERS: Final[dict[Task, Task]] = {}
 """Helper → asker, while the helper runs a method with `notes_asker`."""
-_NEAREST: Final = ContextVar[dict[ref["Requests"], ref[Task]]]("raftcoord_requests")
-"""For each lock, the nearest among the current task and its creators that has asked for it."""
 _HAS_WAIT_FOR_TASKS: Final = sys.version_info < (3, 12)
+MAX_FREED_CREATORS: Final = 8
+"""Freed creators that a task remembers. Tasks that start their successors form an endless chain."""
+
+
+class _Request:
+    """A task and the lock objects that it has asked for. Its subtasks keep this after its end."""
+
+    def __init__(self, task: Task) -> None:
+        self.task = ref(task)
+        self.locks: WeakSet[Requests] = WeakSet()
+
+
+_REQUESTS: Final = WeakKeyDictionary[Task, _Request]()
+_ANCESTORS: Final = ContextVar[tuple[_Request, ...]]("raftcoord_requests", default=())
+"""Those of the current task and its creators that have asked for any lock, the nearest first."""
 
 
 class Requests:
-    """The tasks that have asked for one lock object, for as long as they exist."""
-
-    def __init__(self) -> None:
-        self._tasks: set[ref[Task]] = set()
+    """The tasks that have asked for one lock object."""
 
     def add(self, helper: Task) -> None:
         """Record the current task, or else the task that it helps."""
         task = (helper, *askers_of(helper))[-1]
-        self._tasks.add(ref(task, self._tasks.discard))
-        nearest = _NEAREST.get({})
-        if nearest.get(ref(self)) != ref(task):
-            # The creator's context shares the dict, so it must not change.
-            others = {lock: asker for lock, asker in nearest.items() if lock() is not None}
-            _NEAREST.set(others | {ref(self): ref(task)})
+        request = _REQUESTS.get(task) or _REQUESTS.setdefault(task, _Request(task))
+        request.locks.add(self)
+        ancestors = _ANCESTORS.get()
+        if request not in ancestors:
+            forgotten = [each for each in ancestors if each.task() is None][MAX_FREED_CREATORS:]
+            _ANCESTORS.set((request, *(each for each in ancestors if each not in forgotten)))
 
     def of(self, task: Task) -> ref[Task] | None:
         """Return the calling task or its nearest creator that has asked for the lock, if any.
 
         The reference may be dead: a request's clean-up can outlive the request's task.
         """
-        return ref(task) if ref(task) in self._tasks else _NEAREST.get({}).get(ref(self))
+        requests = filter(None, (_REQUESTS.get(task), *_ANCESTORS.get()))
+        return next((each.task for each in requests if self in each.locks), None)
 
 
 def askers_of(task: Task) -> tuple[Task, ...]:

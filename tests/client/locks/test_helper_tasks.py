@@ -11,6 +11,7 @@ from unittest.mock import Mock, create_autospec, patch
 import pytest
 
 from raftcoord.client import AsyncLock, LockTimeout
+from raftcoord.client.locks import askers
 from raftcoord.errors import NotHolder
 from tests.client.virtual import virtual_world
 
@@ -141,6 +142,39 @@ def test_clean_up_that_outlives_its_failed_request_owns_nothing(world):
         await asyncio.shield(lock.acquire())
         cleaning = await asyncio.create_task(request(lock))
         assert not await cleaning
+
+    world.run(scenario)
+
+
+def test_clean_up_that_starts_before_its_request_fails_owns_nothing(world):
+    async def request(lock, other):
+        async with other:
+            cleaning = asyncio.create_task(clean_up_after(failed := asyncio.Event(), lock))
+        assert await lock.try_lock() is None
+        failed.set()
+        return await cleaning
+
+    async def clean_up_after(event, lock):
+        await event.wait()
+        return await clean_up(lock)
+
+    async def scenario(client):
+        lock = client.lock("a")
+        await asyncio.shield(lock.acquire())
+        assert not await asyncio.create_task(request(lock, client.lock("b")))
+
+    world.run(scenario)
+
+
+def test_further_locks_of_a_task_leave_its_context_unchanged(world):
+    """Copying a record of all earlier locks for each one would take quadratic time."""
+
+    async def scenario(client):
+        first, second = client.lock("a"), client.lock("b")
+        async with first:
+            before = askers._ANCESTORS.get()
+            async with second:
+                assert askers._ANCESTORS.get() is before
 
     world.run(scenario)
 
