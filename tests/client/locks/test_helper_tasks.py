@@ -179,6 +179,24 @@ def test_further_locks_of_a_task_leave_its_context_unchanged(world):
     world.run(scenario)
 
 
+def test_chain_of_successors_remembers_only_its_nearest_freed_creators(world):
+    async def step(lock, remaining, result):
+        async with lock:
+            pass
+        if remaining:
+            running[:] = [asyncio.create_task(step(lock, remaining - 1, result))]
+        else:
+            result.set_result(askers._ANCESTORS.get())
+
+    async def scenario(client):
+        result = asyncio.get_running_loop().create_future()
+        running.append(asyncio.create_task(step(client.lock("a"), 40, result)))
+        assert len(await result) < 20
+
+    running = []
+    world.run(scenario)
+
+
 async def time_out_at_once(lock):
     await asyncio.wait_for(lock.acquire(), 0)
 
