@@ -283,6 +283,7 @@ class AsyncLock(AsyncAcquirable[AsyncGrant]):
     which acts for the calling task. Other tasks, such as the holder's subtasks, can use the
     helper's grant through this object too. A task that has itself called `acquire` cannot, nor can
     the subtasks that it then creates, so a request that has timed out releases nothing.
+    Subtasks that it has created before its first `acquire` of any lock can still release the grant.
     For a reentrant lock, use `acquire(wait=…)`: a helper task waits for its caller's grant.
     """
 
