@@ -283,7 +283,8 @@ class AsyncLock(AsyncAcquirable[AsyncGrant]):
     which acts for the calling task. Other tasks, such as the holder's subtasks, can use the
     helper's grant through this object too. A task that has itself called `acquire` cannot, nor can
     the subtasks that it then creates, so a request that has timed out releases nothing.
-    Subtasks that it has created before its first `acquire` of any lock can still release the grant.
+    That rule is not exact for earlier subtasks, nor after a chain of more than 8 finished tasks.
+    There, release only through the grant that `acquire` has returned.
     For a reentrant lock, use `acquire(wait=…)`: a helper task waits for its caller's grant.
     """
 
