@@ -4,5 +4,5 @@
 - `history`, `points`: earlier versions, and the cache of computed points.
 - `ranges`: lists of owned and moved ranges.
 - `ownership`: the ranges that members gain and lose between two moments.
-- `handoff`, `partitions`: exclusive ownership of keys while members change.
+- `handoff`, `segments`: exclusive ownership of keys while members change.
 """

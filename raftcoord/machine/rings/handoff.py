@@ -1,15 +1,15 @@
 """Handoff: at most one member of a ring may serve a key at a time.
 
-- The ring is divided into partitions. Each records its owner, the version since which that owner
+- The ring is divided into segments. Each records its owner, the version since which that owner
   has had it, and a `former` owner that may still be serving it. The former owner is cleared when
-  its session ends, or when it acknowledges the version that took the partition or a later one.
-- A partition with a former owner is moving, and its new owner may not serve it. A member that loses
-  a moving partition never served it and need not acknowledge, so there is at most one former owner.
-  A partition that returns to its former owner is settled immediately.
+  its session ends, or when it acknowledges the version that took the segment or a later one.
+- A segment with a former owner is moving, and its new owner may not serve it. A member that loses
+  a moving segment never served it and need not acknowledge, so there is at most one former owner.
+  A segment that returns to its former owner is settled immediately.
 - An owner is an incarnation: a member id with one session, identified by the version in which it
   joined. Each incarnation acknowledges separately, so a process that was replaced during a pause
   cannot acknowledge for its replacement.
-- `since` is the fencing token. It is greater than that of all earlier owners of the partition.
+- `since` is the fencing token. It is greater than that of all earlier owners of the segment.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -22,14 +22,14 @@ from msgspec.structs import replace
 
 from raftcoord.hashring import HashRing, moved_incrementally, owned
 from raftcoord.incremental import Incremental
-from raftcoord.machine.rings.partitions import (
+from raftcoord.machine.rings.records import Member
+from raftcoord.machine.rings.segments import (
     BUCKETS,
     NO_OWNER,
-    Partition,
-    PartitionEditor,
-    Partitions,
+    Segment,
+    SegmentEditor,
+    Segments,
 )
-from raftcoord.machine.rings.records import Member
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.tables import Record, Store, Table
@@ -39,9 +39,9 @@ class Incarnation(Record, frozen=True):
     """A member id with one session.
 
     Args:
-        lost: last version that took a partition that the member may be serving.
-        released: the member has stopped serving all partitions lost up to this version. An
-            acknowledgement thus changes one record instead of every partition.
+        lost: last version that took a segment that the member may be serving.
+        released: the member has stopped serving all segments lost up to this version. An
+            acknowledgement thus changes one record instead of every segment.
     """
 
     member: str
@@ -56,7 +56,7 @@ class Incarnation(Record, frozen=True):
 
 
 class MemberChange(NamedTuple):
-    """Change of a member that must be applied to the partitions.
+    """Change of a member that must be applied to the segments.
 
     Args:
         id: the member's id.
@@ -93,7 +93,7 @@ class _Released(dict[int, float]):
 
 
 class Handoff:
-    """Tables of partitions and incarnations.
+    """Tables of segments and incarnations.
 
     Args:
         payer: returns the identity that is charged for a ring.
@@ -110,11 +110,11 @@ class Handoff:
         cost = partial(
             Cost, "rings", owner=lambda key, _: key[0], identity=lambda key, _: payer(key[0])
         )
-        self.parts: Table[tuple[str, int], Partitions] = Table(
+        self.parts: Table[tuple[str, int], Segments] = Table(
             store,
             "parts",
             tuple[str, int],
-            Partitions,
+            Segments,
             survives_restore=True,
             cost=cost(200, extra=lambda it: 300 * len(it)),
         )
@@ -131,19 +131,19 @@ class Handoff:
 
     # Reads.
 
-    def at(self, name: str, position: bytes) -> Partition:
-        """Return the partition that contains a position."""
+    def at(self, name: str, position: bytes) -> Segment:
+        """Return the segment that contains a position."""
         return self._editor(name).cleaned_at(position)
 
-    def frozen(self, name: str) -> PartitionEditor:
-        """Return a copy of the ring's current partitions, unaffected by later changes."""
+    def frozen(self, name: str) -> SegmentEditor:
+        """Return a copy of the ring's current segments, unaffected by later changes."""
         rows = self.parts.rows
         kept = {key: parts for key in product((name,), range(BUCKETS)) if (parts := rows.get(key))}
-        return PartitionEditor(kept, name, self.filled[name], _Released(name, self._known(name)))
+        return SegmentEditor(kept, name, self.filled[name], _Released(name, self._known(name)))
 
-    def _editor(self, name: str) -> PartitionEditor:
+    def _editor(self, name: str) -> SegmentEditor:
         released = _Released(name, self.incarnations.rows)
-        return PartitionEditor(self.parts.rows, name, self.filled[name], released)
+        return SegmentEditor(self.parts.rows, name, self.filled[name], released)
 
     def _known(self, name: str) -> dict[tuple[str, int], Incarnation]:
         """Return a copy of the ring's incarnations, in the order of joining."""
@@ -169,7 +169,7 @@ class Handoff:
         """Enable handoff for an empty ring."""
         self._store.set(self.filled, name, 1 << (BUCKETS - 1))
         self._store.set(self.known, name, {})
-        whole = Partition(b"\xff" * width, NO_OWNER, version, NO_OWNER, 0)
+        whole = Segment(b"\xff" * width, NO_OWNER, version, NO_OWNER, 0)
         self._store.put(self.parts, (name, BUCKETS - 1), (whole,))
 
     def end(self, name: str) -> None:
@@ -181,7 +181,7 @@ class Handoff:
         self._store.unset(self.known, name)
 
     def follow(self, name: str, change: MemberChange) -> Incremental[None]:
-        """Apply a change of a member to the partitions."""
+        """Apply a change of a member to the segments."""
         was, now = change.was, change.members.get(change.id)
         left, came = _born(was), _born(now)
         if left == came:
@@ -224,10 +224,10 @@ class Handoff:
             self._store.unset(self.known[name], gone.member)
 
     def acknowledge(self, name: str, born: int, version: int, *, present: bool) -> bool:
-        """Record that an incarnation has stopped serving the partitions lost up to `version`.
+        """Record that an incarnation has stopped serving the segments lost up to `version`.
 
-        Returns whether that may have settled a partition. The result can be a false positive if the
-        member lost a partition and got it back.
+        Returns whether that may have settled a segment. The result can be a false positive if the
+        member lost a segment and got it back.
         """
         known = self.incarnations.rows[name, born]
         if not known.waited_for or version <= known.released:
@@ -256,7 +256,7 @@ class Handoff:
         """
         editor, losers = self._editor(name), set()
 
-        def taken(owner: int, part: Partition) -> Partition:
+        def taken(owner: int, part: Segment) -> Segment:
             now = _with_owner(owner, version, dead, part)
             if now.lost == version:
                 losers.add(now.former)
@@ -301,8 +301,8 @@ def _born(member: Member | None) -> int:
     return NO_OWNER if member is None or member.born is None else member.born
 
 
-def _with_owner(owner: int, version: int, dead: int, part: Partition) -> Partition:
-    """Return the partition with a new owner."""
+def _with_owner(owner: int, version: int, dead: int, part: Segment) -> Segment:
+    """Return the segment with a new owner."""
     before, former, lost = part.owner, part.former, part.lost
     if before == owner:
         return part
@@ -310,4 +310,4 @@ def _with_owner(owner: int, version: int, dead: int, part: Partition) -> Partiti
         former, lost = before, version  # it was settled, so the old owner may be serving it
     if former in (owner, dead):
         former, lost = NO_OWNER, 0
-    return Partition(part.last, owner, version, former, lost)
+    return Segment(part.last, owner, version, former, lost)

@@ -12,9 +12,9 @@ from typing import NamedTuple, Self
 
 from raftcoord.hashring import ALGORITHMS, HashRing, moved_incrementally, owned_incrementally
 from raftcoord.incremental import Incremental, batches
-from raftcoord.machine.rings.partitions import BUCKETS, NO_OWNER, Partitions
 from raftcoord.machine.rings.reads import RingReads
 from raftcoord.machine.rings.records import Member
+from raftcoord.machine.rings.segments import BUCKETS, NO_OWNER, Segments
 
 BUCKETS_PER_YIELD = 32
 
@@ -23,13 +23,13 @@ Piece = tuple[int, int, int | None]
 Pieces = dict[str, list[Piece]]
 """Member → its pieces, in ascending order."""
 _Settled = tuple[bytes, bytes, int, int]
-"""A settled partition: end of the previous one (empty for the first), last, owner and token."""
+"""A settled segment: end of the previous one (empty for the first), last, owner and token."""
 
 
 class Difference(NamedTuple):
     """The pieces that members may no longer serve, and those that they may serve instead.
 
-    A position can be in both, for example if its partition was split.
+    A position can be in both, for example if its segment was split.
     """
 
     lost: Pieces
@@ -69,7 +69,7 @@ class Ownership(ABC):
 def ownership(rings: RingReads, name: str) -> Incremental[Ownership]:
     """Capture an existing ring in the first step, and return its ownership."""
     if rings.table.rows[name].settings.handoff:
-        return _ByPartitions(rings, name)
+        return _BySegments(rings, name)
     found = _ByPoints(rings, name)
     found.points = yield from rings.points(name)
     return found
@@ -106,7 +106,7 @@ class _ByPoints(Ownership):
         return found
 
 
-class _ByPartitions(Ownership):
+class _BySegments(Ownership):
     """Ownership in a handoff ring."""
 
     def __init__(self, rings: RingReads, name: str) -> None:
@@ -121,7 +121,7 @@ class _ByPartitions(Ownership):
         self._names = {member.born: key for key, member in self.members.items()}
         self._filled = handoff.filled[name]
         keys = product((name,), range(BUCKETS))
-        self._buckets: list[Partitions] = list(map(handoff.parts.rows.get, keys, repeat(())))
+        self._buckets: list[Segments] = list(map(handoff.parts.rows.get, keys, repeat(())))
         self._blockers: dict[int, set[int]] | None = None
         """Bucket → the former owners that it waits for; None until `since` has found them."""
 
@@ -158,15 +158,15 @@ class _ByPartitions(Ownership):
         return found
 
     def _changed_buckets(self, before: Self) -> set[int]:
-        """Return the buckets whose settled partitions may differ."""
+        """Return the buckets whose settled segments may differ."""
         if before._blockers is None:
             return {*before._numbers(), *self._numbers()}
         rewritten = list(compress(range(BUCKETS), map(is_not, before._buckets, self._buckets)))
-        # The first partition of a bucket begins where the previous bucket ends.
+        # The first segment of a bucket begins where the previous bucket ends.
         shifted = [
             self._next(number) for number in rewritten if before._end(number) != self._end(number)
         ]
-        # An acknowledgement or a session's end settles partitions without rewriting their buckets.
+        # An acknowledgement or a session's end settles segments without rewriting their buckets.
         releasing = {
             born
             for born, known in before._incarnations.items()
@@ -191,7 +191,7 @@ class _ByPartitions(Ownership):
         return self._buckets[number][-1].last if number >= 0 else b""
 
     def _examine(self, number: int) -> tuple[set[_Settled], set[int]]:
-        """Return the settled partitions of a bucket, and the former owners of the others."""
+        """Return the settled segments of a bucket, and the former owners of the others."""
         settled, formers, after = set(), set(), self._end(number - 1)
         for part in self._buckets[number]:
             former = self._incarnations.get(part.former) if part.former else None

@@ -33,7 +33,6 @@ from raftcoord.machine.rings.history import (
     points_at,
     view,
 )
-from raftcoord.machine.rings.partitions import NO_OWNER, Partition
 from raftcoord.machine.rings.points import PointCache
 from raftcoord.machine.rings.ranges import Ranges, Shares, merged, shares
 from raftcoord.machine.rings.records import (
@@ -46,13 +45,14 @@ from raftcoord.machine.rings.records import (
     RingView,
     Whole,
 )
+from raftcoord.machine.rings.segments import NO_OWNER, Segment
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.payers import Payers
 from raftcoord.machine.store.tables import Store, Table
 
 FEW_KEYS = 64
-"""Keys up to which a lookup reads their partitions at once, instead of copying all partitions."""
+"""Keys up to which a lookup reads their segments at once, instead of copying all segments."""
 
 
 class RingReads:
@@ -210,7 +210,7 @@ class RingReads:
             return [Found((), ring.version)] * len(keys)
         locate = ALGORITHMS[ring.settings.hash].locate
 
-        def states(at: Callable[[bytes], Partition]) -> Iterator[Found]:
+        def states(at: Callable[[bytes], Segment]) -> Iterator[Found]:
             for key in keys:
                 part = at(locate(key.encode()))
                 server = self._server(name, part)
@@ -223,8 +223,8 @@ class RingReads:
             return list(states(partial(self.handoff.at, name)))
         return states(self.handoff.frozen(name).cleaned_at)
 
-    def _server(self, name: str, part: Partition) -> Incarnation | None:
-        """Return the incarnation that may serve a partition now, or None."""
+    def _server(self, name: str, part: Segment) -> Incarnation | None:
+        """Return the incarnation that may serve a segment now, or None."""
         owner = self.handoff.incarnations.get((name, part.owner))
         if owner is None or part.former != NO_OWNER or self._sessions.live(owner.session) is None:
             return None

@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Iterator
 
 from raftcoord.incremental import Incremental
-from raftcoord.machine.rings.partitions import BUCKETS, NO_OWNER, PartitionEditor
 from raftcoord.machine.rings.ranges import Range, merged
+from raftcoord.machine.rings.segments import BUCKETS, NO_OWNER, SegmentEditor
 from raftcoord.server.context import AppContext
 from raftcoord.server.schemas import rings as schemas
 
@@ -32,7 +32,7 @@ def moving(
     formers = {born: handoff.incarnations.rows[name, born] for born in waited_for}
     ages = {born: context.gateway.handoff_ages.of(name, one) for born, one in formers.items()}
     owners = {member.born: key for key, member in rings.current_members(name).items()}
-    partitions = handoff.frozen(name)
+    segments = handoff.frozen(name)
     digits = len(f"{size - 1:x}")
 
     def move(first: int, last: int, former: int, owner: int) -> schemas.Move:
@@ -45,7 +45,7 @@ def moving(
         }
 
     def describe() -> Incremental[schemas.Moving]:
-        ranges, length = yield from merged(_moving_partitions(partitions))
+        ranges, length = yield from merged(_moving_segments(segments))
         lengths = Counter[int]()
         around: list[int] = []
         for first, last, former, _ in ranges:
@@ -73,11 +73,11 @@ def moving(
     return describe()
 
 
-def _moving_partitions(partitions: PartitionEditor) -> Iterator[Range | None]:
-    """Yield (first, last, former owner, owner) for each moving partition; None ends a step."""
+def _moving_segments(segments: SegmentEditor) -> Iterator[Range | None]:
+    """Yield (first, last, former owner, owner) for each moving segment; None ends a step."""
     first = 0
     for number in range(BUCKETS):
-        for part in partitions.bucket(number):
+        for part in segments.bucket(number):
             last = int.from_bytes(part.last)
             if part.former != NO_OWNER:
                 yield first, last, part.former, part.owner

@@ -1,6 +1,6 @@
-"""Partitions of a handoff ring.
+"""Segments of a handoff ring.
 
-Partitions are grouped into buckets by the first 12 bits of their last position. A change rewrites
+Segments are grouped into buckets by the first 12 bits of their last position. A change rewrites
 only the buckets that it touches: one in thirty for a ring with 1,000 members and 131,072 points.
 """
 
@@ -16,20 +16,20 @@ from raftcoord.incremental import Incremental
 
 BUCKETS = 1 << 12
 CROWDED = 512
-"""Bucket size above which adjacent partitions of one owner are merged under the later token."""
+"""Bucket size above which adjacent segments of one owner are merged under the later token."""
 NO_OWNER = 0
 
 
-class Partition(Struct, frozen=True, array_like=True, order=True, gc=False):
-    """Positions after the previous partition, up to and including `last`.
+class Segment(Struct, frozen=True, array_like=True, order=True, gc=False):
+    """Positions after the previous segment, up to and including `last`.
 
-    There is one partition per point. As tuples they would be scanned by every garbage collection,
+    There is one segment per point. As tuples they would be scanned by every garbage collection,
     blocking the node for half a second.
 
     Args:
         owner: an incarnation, or `NO_OWNER`.
         former: the incarnation that may still be serving, or `NO_OWNER`.
-        lost: the version that took the partition from `former`.
+        lost: the version that took the segment from `former`.
     """
 
     last: bytes
@@ -39,17 +39,17 @@ class Partition(Struct, frozen=True, array_like=True, order=True, gc=False):
     lost: int
 
 
-Partitions = tuple[Partition, ...]
+Segments = tuple[Segment, ...]
 _last = attrgetter("last")
 
 
-def place(parts: Sequence[Partition], position: bytes) -> int:
-    """Return the index at which a position's partition is, or would be inserted."""
+def place(parts: Sequence[Segment], position: bytes) -> int:
+    """Return the index at which a position's segment is, or would be inserted."""
     return bisect_left(parts, position, key=_last)
 
 
-class PartitionEditor:
-    """Copy-on-write view of the partitions of a ring.
+class SegmentEditor:
+    """Copy-on-write view of the segments of a ring.
 
     Args:
         filled: bitmap of the non-empty buckets.
@@ -59,19 +59,19 @@ class PartitionEditor:
 
     def __init__(
         self,
-        rows: dict[tuple[str, int], Partitions],
+        rows: dict[tuple[str, int], Segments],
         name: str,
         filled: int,
         released: Mapping[int, float],
     ) -> None:
         self._rows = rows
         self._name = name
-        self._touched: dict[int, list[Partition]] = {}
+        self._touched: dict[int, list[Segment]] = {}
         self._released = released
         self.filled = filled
         self._width = len(rows[name, BUCKETS - 1][-1].last)
 
-    def bucket(self, number: int) -> list[Partition]:
+    def bucket(self, number: int) -> list[Segment]:
         """Return a writable copy of a bucket."""
         touched = self._touched.get(number)
         if touched is None:
@@ -84,29 +84,29 @@ class PartitionEditor:
             self._touched[number] = touched
         return touched
 
-    def clean(self, part: Partition) -> Partition:
-        """Return the partition without a former owner that has acknowledged or lost its session."""
+    def clean(self, part: Segment) -> Segment:
+        """Return the segment without a former owner that has acknowledged or lost its session."""
         if part.former == NO_OWNER or part.lost > self._released[part.former]:
             return part
-        return Partition(part.last, part.owner, part.since, NO_OWNER, 0)
+        return Segment(part.last, part.owner, part.since, NO_OWNER, 0)
 
-    def at(self, position: bytes) -> Partition:
-        """Return the partition that contains a position."""
+    def at(self, position: bytes) -> Segment:
+        """Return the segment that contains a position."""
         number = bucket_of(position)
         parts = self._seen(number)
         at = place(parts, position)
         part = parts[at] if at < len(parts) else self._first_from(number + 1)
-        assert part is not None, "the last partition ends at the highest position"
+        assert part is not None, "the last segment ends at the highest position"
         return part
 
-    def cleaned_at(self, position: bytes) -> Partition:
-        """Return the partition that contains a position, as `clean` leaves it."""
+    def cleaned_at(self, position: bytes) -> Segment:
+        """Return the segment that contains a position, as `clean` leaves it."""
         return self.clean(self.at(position))
 
     def owned_by(
         self, born: int, spans: Iterable[Span | None]
     ) -> Iterator[tuple[int, int, int, bool] | None]:
-        """Yield (first, last, token, settled) for an incarnation's partitions, None between steps.
+        """Yield (first, last, token, settled) for an incarnation's segments, None between steps.
 
         Args:
             spans: the result of `owned_incrementally` for its member.
@@ -121,21 +121,21 @@ class PartitionEditor:
                 yield None
                 first = end + 1
 
-    def _seen(self, number: int) -> list[Partition] | Partitions:
+    def _seen(self, number: int) -> list[Segment] | Segments:
         touched = self._touched.get(number)
         return (self._rows.get((self._name, number)) or ()) if touched is None else touched
 
-    def _first_from(self, number: int) -> Partition | None:
-        """Return the first partition of this bucket or a later one."""
+    def _first_from(self, number: int) -> Segment | None:
+        """Return the first segment of this bucket or a later one."""
         if parts := self._seen(number):
             return parts[0]
         rest = self.filled >> number
         return self._seen(number + (rest & -rest).bit_length() - 1)[0] if rest else None
 
     def change(
-        self, first: int, last: int, change: Callable[[Partition], Partition]
+        self, first: int, last: int, change: Callable[[Segment], Segment]
     ) -> Incremental[None]:
-        """Split the partitions at both ends of a range, and apply `change` to those inside."""
+        """Split the segments at both ends of a range, and apply `change` to those inside."""
         start, end = first.to_bytes(self._width), last.to_bytes(self._width)
         if first > 0:
             self._cut((first - 1).to_bytes(self._width))
@@ -149,7 +149,7 @@ class PartitionEditor:
                     yield
 
     def _cut(self, position: bytes) -> None:
-        """Split a partition so that one ends at this position."""
+        """Split a segment so that one ends at this position."""
         part = self.at(position)
         if part.last != position:
             number = bucket_of(position)
@@ -157,11 +157,11 @@ class PartitionEditor:
             parts.insert(place(parts, position), replace(self.clean(part), last=position))
             self.filled |= 1 << number
 
-    def merged_buckets(self) -> Iterator[tuple[int, Partitions]]:
+    def merged_buckets(self) -> Iterator[tuple[int, Segments]]:
         """Yield the modified buckets, with equal neighbours merged."""
         for number in sorted(self._touched, reverse=True):
             following = self._first_from(number + 1)
-            kept: list[Partition] = []
+            kept: list[Segment] = []
             for part in reversed(self._touched[number]):
                 # Most neighbours have different owners, so compare those without a call.
                 if not (following and part.owner == following.owner and _alike(part, following)):
@@ -174,8 +174,8 @@ class PartitionEditor:
             yield number, tuple(self._touched[number])
 
 
-def _alike(part: Partition, other: Partition) -> bool:
-    """Return whether two partitions differ only in their position."""
+def _alike(part: Segment, other: Segment) -> bool:
+    """Return whether two segments differ only in their position."""
     return (
         part.owner == other.owner
         and part.since == other.since
@@ -184,8 +184,8 @@ def _alike(part: Partition, other: Partition) -> bool:
     )
 
 
-def _thinned(parts: list[Partition]) -> list[Partition]:
-    """Merge adjacent settled partitions of one owner under the later token."""
+def _thinned(parts: list[Segment]) -> list[Segment]:
+    """Merge adjacent settled segments of one owner under the later token."""
     kept = parts[:1]
     for part in parts[1:]:
         before = kept[-1]
