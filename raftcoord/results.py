@@ -125,6 +125,7 @@ class MemberState(TypedDict):
         zone: its failure domain.
         session: the id of the session that it ends with.
         meta: the data that the client has attached.
+        partitions: the numbers or names of its partitions, if the ring has partitions.
     """
 
     id: str
@@ -134,6 +135,7 @@ class MemberState(TypedDict):
     zone: NotRequired[str]
     session: NotRequired[int]
     meta: NotRequired[dict[str, Any]]
+    partitions: NotRequired[list[int | str]]
 
 
 class Attempt(TypedDict):

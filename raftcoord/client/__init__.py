@@ -26,7 +26,7 @@ from raftcoord.client.aio.client import AsyncClient
 from raftcoord.client.aio.elections import AsyncElection, AsyncTerm
 from raftcoord.client.aio.keys import AsyncKeys, AsyncKeyWatch, AsyncMirror
 from raftcoord.client.aio.locks import AsyncAcquirable, AsyncGrant, AsyncLock
-from raftcoord.client.aio.rings import AsyncMember, AsyncRing
+from raftcoord.client.aio.rings import AsyncMember, AsyncPartition, AsyncRing
 from raftcoord.client.aio.transactions import AsyncTrackedTransaction, AsyncTransaction
 from raftcoord.client.aio.watches import AsyncWatch
 from raftcoord.client.errors import (
@@ -62,7 +62,7 @@ from raftcoord.client.sync.client import Client
 from raftcoord.client.sync.elections import Election, Term
 from raftcoord.client.sync.keys import Keys, KeyWatch, Mirror
 from raftcoord.client.sync.locks import Acquirable, Grant, Lock
-from raftcoord.client.sync.rings import Member, Ring
+from raftcoord.client.sync.rings import Member, Partition, Ring
 from raftcoord.client.sync.transactions import TrackedTransaction, Transaction
 from raftcoord.client.sync.watches import Watch
 from raftcoord.client.watches import Change
@@ -127,6 +127,7 @@ __all__ = [
     "AsyncLock",
     "AsyncMember",
     "AsyncMirror",
+    "AsyncPartition",
     "AsyncRing",
     "AsyncTerm",
     "AsyncTrackedTransaction",
@@ -176,6 +177,7 @@ __all__ = [
     "OutcomeLost",
     "OutcomeUnknown",
     "ParticipantState",
+    "Partition",
     "PreconditionFailed",
     "RaftcoordError",
     "Range",

@@ -201,12 +201,16 @@ class RingOptions(TypedDict, total=False):
         replicas: number of members that `Ring.replicas` returns without `count`. Defaults to 1.
         handoff: whether a key's new owner waits until the previous owner has stopped serving it.
             Defaults to False.
+        partitions: a number of equal partitions, or their names in any order. The cluster deals
+            them out evenly. At most 4,096, or 1,024 with `handoff`. Omit `hash`, `virtual_nodes`
+            and `replicas` with it.
     """
 
     hash: Literal["md5", "xxh64", "ketama"]
     virtual_nodes: int
     replicas: int
     handoff: bool
+    partitions: int | Iterable[str]
 
 
 class MemberFields(TypedDict, total=False):
@@ -239,15 +243,21 @@ class MemberOptions(MemberFields, total=False):
         ttl: seconds after which the member is removed if this process dies. Defaults to 15.
         on_assigned: called with new ranges, which the member may serve once it has returned.
         on_revoked: called with the ranges that the member has lost, after their `serving` blocks.
-            With `handoff`, no other member serves them until the callback has returned.
+            With `handoff`, their next owner waits for the callback, but only while this member's
+            session lasts. A member that is cut off may have almost no time left.
         on_lost: called if the member was removed by force, or another client joined under its name.
             After an expired session the member rejoins automatically instead.
+        run: called with each of the member's partitions, in a ring with `partitions` and `handoff`.
+            `Client` passes a `Partition`, in a thread of its own. `AsyncClient` takes an
+            `async def`, and passes an `AsyncPartition`, in a task of its own. If the function
+            returns or raises while the member has the partition, it is called again after a second.
     """
 
     ttl: Duration
     on_assigned: Callable[[Any], object]
     on_revoked: Callable[[Any], object]
     on_lost: Callable[[], object]
+    run: Callable[[Any], object]
 
 
 class LockSpec(msgspec.Struct, frozen=True):
@@ -376,13 +386,26 @@ _parse_fields_cached: Final = lru_cache(256, typed=True)(_parse_fields)
 """Most programs use only a few distinct sets of options."""
 
 
+def parse_ring_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options of a ring as the API's fields. Raises Malformed.
+
+    Call it in the program's thread: `partitions` may be a lazy query of a database.
+    """
+    fields = {name: value for name, value in options.items() if value is not None}
+    partitions = fields.get("partitions")
+    if isinstance(partitions, Iterable) and not isinstance(partitions, str | bytes):
+        fields["partitions"] = [arguments.name("a name in partitions", each) for each in partitions]
+    check_fields(fields)
+    return fields
+
+
 def parse_member_options(
     options: Mapping[str, Any],
 ) -> tuple[float, dict[str, Any], dict[str, Any]]:
     """Return the TTL, the API's fields and the callbacks. Raises Malformed, TypeError."""
     check_options(options, MemberOptions)
     fields = {key: value for key, value in options.items() if value is not None}
-    hooks = {key: fields.pop(key, None) for key in ("on_assigned", "on_revoked", "on_lost")}
+    hooks = {key: fields.pop(key, None) for key in ("on_assigned", "on_revoked", "on_lost", "run")}
     ttl = parse_ttl(fields.pop("ttl", TTL))
     check_fields(fields)
     check_values(fields)

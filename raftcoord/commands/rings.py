@@ -24,7 +24,9 @@ class RingBounds:
     HANDOFF_POINTS: Final = 1_024
     """Points per member of a handoff ring. Each is a range, and all are handed off in one entry."""
     HANDOFF_MEMBERS: Final = 16
-    """Members per session in all handoff rings. They all leave in one entry."""
+    """Members per session in all rings with handoff or partitions. They leave in one entry."""
+    PARTITIONS: Final = 4_096
+    """Partitions per ring. With handoff, `HANDOFF_POINTS` applies: one member may own them all."""
     LOOKUP_PLACES: Final = 100_000
     """Keys times members per key, in one lookup."""
 
@@ -44,10 +46,12 @@ class PutRing(Command, frozen=True, tag="ring.put"):
         handoff: guarantee that at most one member may serve a key at a time.
         if_version: apply only if the ring has this version; likewise in the other ring commands.
         if_exists: True only updates, False only creates.
+        partitions: a number of equal partitions, or their names, instead of the members' points.
 
     Errors: malformed, version-conflict, ring-in-use, unknown-ring, precondition-failed.
     """
 
+    batch_places: ClassVar[int] = 16
     name: str
     virtual_nodes: int | None = None
     replicas: int = 1
@@ -55,6 +59,7 @@ class PutRing(Command, frozen=True, tag="ring.put"):
     handoff: bool = False
     if_version: int | None = None
     if_exists: bool | None = None
+    partitions: int | tuple[str, ...] | None = None
 
     def needs(self) -> Iterable[Need]:
         return (Need("write", "rings", self.name),)
@@ -167,8 +172,8 @@ class RingDeleted(Reply, frozen=True, tag="ring.deleted"):
 
 _SENTENCES: refusals.Sentences = {
     "limit-reached:handoff-members": (
-        "session {session} has {members} members in handoff rings, the maximum; open another"
-        " session"
+        "session {session} has {members} members in rings with handoff or partitions, the maximum;"
+        " open another session"
     ),
     "limit-reached:handoff-points": (
         "a member of handoff ring {ring} may have at most {limit} points; lower virtual_nodes or"
@@ -180,6 +185,11 @@ _SENTENCES: refusals.Sentences = {
         " virtual_nodes or the weights"
     ),
     "malformed:handoff-weight": "ring {ring} uses {hash} with handoff, so weight must be 1",
+    "malformed:partition-count": (
+        "ring {ring} would have {partitions} partitions; allowed: 1 to 4096, or 1024 with handoff"
+    ),
+    "malformed:partition-repeated": "partitions has the name {partition!r} twice; list it once",
+    "malformed:partition-settings": "a ring with partitions takes no {field}; omit it",
     "malformed:replicas": "replicas must be 1 to 1000",
     "malformed:virtual-nodes": "virtual_nodes must be 1 to 1024",
     "malformed:weight": "weight must be 0.01 to 100",

@@ -66,7 +66,7 @@ class HashRing:
         self.virtual_nodes = virtual_nodes or self.algorithm.virtual_nodes
         self._weights = _weights(members)
         self._zones = {name: z for name, z in (zones or {}).items() if name in self._weights}
-        self._zone_count = _zone_count(self._weights, self._zones)
+        self._zone_count = count_zones(self._weights, self._zones)
         counts = self.algorithm.counts(self._weights, self.virtual_nodes)
         self._own: dict[str, tuple[bytes, ...]] = {}
         self.circle = Circle()
@@ -106,7 +106,7 @@ class HashRing:
         """Do the same as `changed`, in steps. The arguments must not change meanwhile."""
         result = HashRing((), self.virtual_nodes, self.algorithm.id)
         result._weights, result._zones = dict(members), dict(zones)
-        result._zone_count = _zone_count(result._weights, result._zones)
+        result._zone_count = count_zones(result._weights, result._zones)
         result._own, result.circle = yield from self._with_counts(self._counts(members))
         return result
 
@@ -277,7 +277,7 @@ def _add_differences(
     yield
 
 
-def _zone_count(weights: dict[str, float], zones: dict[str, str]) -> int:
+def count_zones(weights: dict[str, float], zones: dict[str, str]) -> int:
     """Return the number of zones. A member without a zone counts as one."""
     return len(weights) - len(zones) + len(set(zones.values()))
 

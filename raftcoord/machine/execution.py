@@ -77,7 +77,7 @@ class Executor:
             entry = self._deadlines.first()
             if entry is None or entry[0] > store.clock:
                 return
-            if store.change_count() >= CHANGES_PER_ENTRY:
+            if store.work() >= CHANGES_PER_ENTRY:
                 return
             kind, which = entry[2]
             savepoint = store.savepoint()

@@ -93,9 +93,10 @@ class LoopBinding:
     def _call(self, call: Callable[..., object], *args: Any) -> None:
         result = call(*args)
         if asyncio.iscoroutine(result):
-            self._spawn(result)
+            self.spawn(result)
 
-    def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        """Start a task in the running loop, and keep it from being garbage-collected."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -104,7 +105,7 @@ class LoopBinding:
     async def close(self) -> None:
         """Close the client; see `Core.close`. Closing continues if the caller is cancelled."""
         core = self.core
-        closing = self._spawn(self._close(core, core.stop_work(asyncio.current_task())))
+        closing = self.spawn(self._close(core, core.stop_work(asyncio.current_task())))
         if not core.members.waits_for(asyncio.current_task()):
             await asyncio.shield(closing)
 

@@ -7,6 +7,7 @@ import inspect
 import os
 from collections.abc import Callable, Generator, Iterable, Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Self, Unpack
 
 from raftcoord.client.aio.binding import LoopBinding
@@ -19,16 +20,35 @@ from raftcoord.client.options import (
     check_options,
     check_values,
     parse_member_options,
+    parse_ring_options,
 )
 from raftcoord.client.rings.cache import RingCache, RingSnapshot, warn_of_inherited_watch
 from raftcoord.client.rings.handover import Callbacks, RangeCallback, Scope
 from raftcoord.client.rings.membership import Membership, ignoring_closed_client
 from raftcoord.client.rings.ranges import Range, Ranges
 from raftcoord.client.rings.serving import Serving
+from raftcoord.client.rings.tasks import RESTART_DELAY, BasePartition, PartitionTask
 from raftcoord.client.runtime.background import shielded
-from raftcoord.client.runtime.callables import check_callback
+from raftcoord.client.runtime.callables import check_callback, check_coroutine_function
 from raftcoord.client.runtime.handles import Handle
+from raftcoord.hashring.partitions import PartitionId
 from raftcoord.results import MemberState
+
+
+class AsyncPartition(BasePartition):
+    """A partition that the option `run` of `AsyncRing.join` is working on.
+
+    Attributes:
+        ring: name of the ring.
+        id: the partition's number or name.
+        token: fencing token, greater than that of every earlier owner. `sql.async_fence` takes the
+            partition itself.
+        revoked: event that is set when the function must return. Its task is then also cancelled.
+    """
+
+    def __init__(self, ring: str, partition: PartitionId, token: int) -> None:
+        super().__init__(ring, partition, token)
+        self.revoked = asyncio.Event()
 
 
 class AsyncMember(Handle):
@@ -53,6 +73,7 @@ class AsyncMember(Handle):
         self._ttl, self._fields, given = parse_member_options(options)
         for option, call in given.items():
             check_callback(option, call, awaited=True)
+        check_coroutine_function("run", given["run"])
         self._callbacks = _LoopCallbacks(binding, self.lost, given)
         self._core = binding.core
         self._membership: Membership | None = None
@@ -149,6 +170,9 @@ class AsyncMember(Handle):
     async def leave(self) -> None:
         """Wait for the open `serving` blocks and for `on_revoked`, then leave the ring.
 
+        The calls of `run` are such blocks. If `on_revoked` raises, it is retried for up to 10 s.
+        After that, the member logs an error and leaves.
+
         Inside such a block or a callback, this returns at once, and the member leaves afterwards.
         """
         if self._membership is not None:
@@ -184,6 +208,47 @@ class _LoopCallbacks(Callbacks):
                     await result
 
         return self._binding.run(run())
+
+    def start_task(self, task: PartitionTask) -> Callable[[], None]:
+        partition = AsyncPartition(task.ring, task.partition, task.token)
+        running: asyncio.Task[None]
+
+        def start() -> None:
+            nonlocal running
+            running = self._binding.spawn(self._repeat(task, partition))
+            running.set_name(f"raftcoord-partition-{partition.id}")
+            running.add_done_callback(lambda _: task.end())
+
+        def cancel() -> None:
+            partition.revoked.set()
+            running.cancel()
+
+        def call_soon(call: Callable[[], None]) -> None:
+            with suppress(RuntimeError):  # the loop has just been closed
+                self._binding.call_soon(call)
+
+        call_soon(start)
+        return lambda: call_soon(cancel)
+
+    async def _repeat(self, task: PartitionTask, partition: AsyncPartition) -> None:
+        current = asyncio.current_task()
+        assert self.run is not None
+        assert current is not None
+        while True:
+            try:
+                with task.serving() as may_run:
+                    if may_run:
+                        await self.run(partition)
+            except asyncio.CancelledError:
+                if current.cancelling():
+                    raise
+                task.log_failure()  # the function has awaited a cancelled task
+            except Exception:  # noqa: BLE001  # user code may raise anything
+                task.log_failure()
+            # The function may have caught its cancellation, also that by the end of `asyncio.run`.
+            if partition.revoked.is_set() or current.cancelling():
+                return
+            await asyncio.sleep(RESTART_DELAY)
 
     def report_loss(self) -> None:
         self._binding.call_soon(self._lost.set)
@@ -243,6 +308,14 @@ class AsyncRing(Handle):
         """Return a mapping from each key to the member that owns it."""
         return (await self._snapshot()).owners(keys)
 
+    async def partition(self, key: str) -> int:
+        """Return the number of the key's partition, from 0.
+
+        Raises:
+            Misused: the ring's `partitions` is not a number.
+        """
+        return (await self._snapshot()).partition(key)
+
     async def replicas(self, key: str, count: int | None = None) -> list[str]:
         """Return the key's owner and the members that follow it, preferring different zones.
 
@@ -264,11 +337,12 @@ class AsyncRing(Handle):
 
         Raises:
             Malformed: an option is invalid.
-            RingInUse: the change affects `handoff` or a handoff ring's placement, and the ring has
-                members or awaits an acknowledgement.
+            RingInUse: the ring has members or awaits an acknowledgement, and the change affects
+                `handoff`, a handoff ring's placement, or `partitions` other than their names.
         """
         self._binding.enter()
-        configuring = self._binding.core.background.submit(self._cache.configure(options))
+        settings = parse_ring_options(options)
+        configuring = self._binding.core.background.submit(self._cache.configure(settings))
         return await asyncio.wrap_future(configuring)
 
     def join(self, member: str, **options: Unpack[MemberOptions]) -> AsyncMember:
@@ -277,6 +351,9 @@ class AsyncRing(Handle):
         Args:
             member: id of the new member. It replaces an existing member with this id.
             **options: see `MemberOptions`.
+
+        Raises:
+            Misused: `run` is given, and the ring lacks `partitions` or `handoff`.
         """
         return AsyncMember(self._binding, self._cache, member, options)
 

@@ -6,5 +6,6 @@
 - `subscription`: the updates that `cache` and `assignments` receive.
 - `handover`: the order of a member's callbacks and blocks.
 - `serving`: the ranges that a member may serve, and its open blocks.
+- `tasks`: one task for each of a member's partitions.
 - `ranges`: intervals of ring positions.
 """

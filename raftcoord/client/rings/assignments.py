@@ -13,6 +13,7 @@ from raftcoord.client.rings.ranges import Range, Ranges, subtract
 from raftcoord.client.rings.subscription import Subscription, Update
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import Malformed, UnknownMember, UnknownRing, VersionForgotten
+from raftcoord.hashring.partitions import PartitionId, partition_ids, point_of
 
 
 class Assignment(NamedTuple):
@@ -25,6 +26,8 @@ class Assignment(NamedTuple):
         ranges: sorted; with `handoff`, only those that no earlier owner may still serve.
         awaited: whether the cluster waits for the member to acknowledge `version`. It can do so
             for ranges that the member gained and lost between two assignments.
+        partitions: those that the cluster has dealt to the member, with their positions. The member
+            may serve a partition once its position is in `ranges`.
     """
 
     version: int
@@ -32,6 +35,7 @@ class Assignment(NamedTuple):
     hash: str
     ranges: Ranges
     awaited: bool
+    partitions: Mapping[PartitionId, int]
 
 
 class Entry(NamedTuple):
@@ -71,7 +75,7 @@ class AssignmentReader:
         self._subscription = Subscription(connection, cache.name, target, self._poll, self._apply)
         self._on_change: Listener = lambda: None
         self._session: int | None = None
-        self._assignment = Assignment(0, False, "md5", (), False)
+        self._assignment = Assignment(0, False, "md5", (), False, {})
 
     async def start(self, version: int, on_change: Listener) -> None:
         """Call `on_change` from now on whenever the result of `fetch` may have changed.
@@ -123,8 +127,10 @@ class AssignmentReader:
         return self._entry_in(ring)
 
     def _entry_in(self, ring: dict[str, Any]) -> Entry:
-        found = [each for each in ring["members"] if each["id"] == self._member]
-        return Entry.of(ring["version"], found[0] if found else None)
+        return Entry.of(ring["version"], self._member_in(ring))
+
+    def _member_in(self, ring: dict[str, Any]) -> dict[str, Any] | None:
+        return next((each for each in ring["members"] if each["id"] == self._member), None)
 
     async def _get(self, suffix: str) -> dict[str, Any]:
         value: dict[str, Any] = (await self._connection.request("GET", self._target + suffix)).value
@@ -132,13 +138,21 @@ class AssignmentReader:
 
     def _apply(self, updates: list[Update]) -> None:
         latest, ranges = updates[-1], self._assignment.ranges
-        check_hash(self._cache.name, latest["hash"])
+        algorithm = check_hash(self._cache.name, latest["hash"])
         for update in updates:
             kept = () if update["whole"] else subtract(ranges, _parsed(update["lost"]))
             ranges = _merged(sorted([*kept, *_parsed(update["gained"])]))
         self._session = latest["session"]
         self._assignment = Assignment(
-            latest["version"], latest["handoff"], latest["hash"], ranges, latest["awaited"]
+            version=latest["version"],
+            handoff=latest["handoff"],
+            hash=algorithm,
+            ranges=ranges,
+            awaited=latest["awaited"],
+            partitions={
+                partition: int.from_bytes(point_of(partition, latest["partition_count"]))
+                for partition in latest.get("partitions", ())
+            },
         )
         self._on_change()
 
@@ -161,6 +175,8 @@ class AssignmentReader:
             "session": self._entry_in(ring).session,
             "awaited": ring["handoff"],
             "gained": [each for each in ranges if each.get("settled", True)],
+            "partitions": (self._member_in(ring) or {}).get("partitions", ()),
+            "partition_count": len(partition_ids(ring.get("partitions", 0))),
         }
 
     async def _range_pages(self) -> list[dict[str, Any]]:

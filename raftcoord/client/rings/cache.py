@@ -17,11 +17,17 @@ from urllib.parse import quote
 
 from raftcoord import arguments
 from raftcoord.client.errors import Misused
-from raftcoord.client.options import check_fields
 from raftcoord.client.rings.subscription import Subscription, Update
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import RaftcoordError, UnknownRing
 from raftcoord.hashring import ALGORITHMS, HashRing, Table
+from raftcoord.hashring.partitions import (
+    KEY_ALGORITHM,
+    PARTITIONS_HASH,
+    PartitionRing,
+    partition_of,
+)
+from raftcoord.incremental import finish
 from raftcoord.results import MemberState
 
 CATCH_UP_TIMEOUT: Final = 2.0
@@ -54,6 +60,7 @@ class RingSnapshot:
         self.version: int = value["version"]
         self.handoff: bool = value["handoff"]
         self.members = members
+        self._partitions: int | list[str] | None = value.get("partitions")
         self._replicas: int = value["replicas"]
         self._placement: tuple[int, str] = value["virtual_nodes"], value["hash"]
         self._table: Table | None = None
@@ -73,6 +80,9 @@ class RingSnapshot:
         active = {name: each for name, each in self.members.items() if each["state"] == "active"}
         weights = {name: float(member["weight"]) for name, member in active.items()}
         zones = {name: str(member["zone"]) for name, member in active.items() if "zone" in member}
+        if self._partitions is not None:
+            dealt = {name: member["partitions"] for name, member in active.items()}
+            return finish(PartitionRing.build(weights, zones, dealt))
         if former is not None and (former.virtual_nodes, former.algorithm.id) == self._placement:
             return former.changed(weights, zones)  # reuses most points
         return HashRing(weights, *self._placement, zones)
@@ -92,6 +102,13 @@ class RingSnapshot:
             owner = self.ring.owner
             return {key: owner(key) for key in batch}
         return self._lookup_table.owners(batch)
+
+    def partition(self, key: str) -> int:
+        """Return the number of a key's partition. Raises Misused without numbered partitions."""
+        if not isinstance(self._partitions, int):
+            text = "the ring has no numbered partitions: call ring.configure(partitions=1024) first"
+            raise Misused(text, reason="no-partitions")
+        return partition_of(key, self._partitions)
 
     def replicas(self, key: str, count: int | None) -> list[str]:
         """Return `count` members for a key, its owner first. None uses the ring's `replicas`."""
@@ -150,9 +167,7 @@ class RingCache:
 
     async def configure(self, settings: Mapping[str, Any]) -> int:
         """Create the ring or change its settings; see `Ring.configure`."""
-        given = {option: value for option, value in settings.items() if value is not None}
-        check_fields(given)
-        response = await self._connection.request("PUT", self._target, given)
+        response = await self._connection.request("PUT", self._target, settings)
         await self.catch_up(response.value["version"])
         return int(response.value["version"])
 
@@ -205,6 +220,16 @@ class RingCache:
             for listener in listeners:
                 listener()
 
+    async def check_tasks(self) -> None:
+        """Raise Misused unless the ring now has the partitions and the handoff that `run` needs."""
+        ring = await self._poll()
+        if not ring["handoff"] or "partitions" not in ring:
+            text = (
+                f"run= needs a ring with partitions and handoff, which {self.name} is not: call"
+                " ring.configure(partitions=..., handoff=True) before the first member joins"
+            )
+            raise Misused(text, reason="no-partitions")
+
     def add_listener(self, listener: Listener) -> None:
         """Call `listener` in the background thread for each new version."""
         with self._lock:
@@ -225,8 +250,11 @@ def warn_of_inherited_watch(ring: str, watched_in: int | None) -> None:
         _log.warning(text, ring)
 
 
-def check_hash(ring: str, algorithm: str) -> None:
-    """Raise Misused if this client does not implement a ring's hash algorithm."""
+def check_hash(ring: str, algorithm: str) -> str:
+    """Return the algorithm that places a ring's keys. Raises Misused if this client lacks it."""
+    if algorithm == PARTITIONS_HASH:
+        return KEY_ALGORITHM.id
     if algorithm not in ALGORITHMS:
         text = f"ring {ring} uses the unknown hash {algorithm}: upgrade this client"
         raise Misused(text, reason="hash", known=list(ALGORITHMS))
+    return algorithm

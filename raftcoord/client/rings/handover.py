@@ -19,6 +19,7 @@ from raftcoord.client.leases import Lease
 from raftcoord.client.rings.assignments import Assignment
 from raftcoord.client.rings.ranges import Ranges, intersect, subtract, with_hash
 from raftcoord.client.rings.serving import ServedRanges, View
+from raftcoord.client.rings.tasks import PartitionTask, PartitionTasks
 
 CHECK_INTERVAL: Final = 1.0
 """Seconds between checks that a block or a callback can still end."""
@@ -33,17 +34,22 @@ class Callbacks(ABC):
     """A member's callbacks, and the thread or event loop that runs them.
 
     Args:
-        options: `on_assigned`, `on_revoked` and `on_lost`; each may be None.
+        options: `on_assigned`, `on_revoked`, `on_lost` and `run`; each may be None.
     """
 
     def __init__(self, options: Mapping[str, Any]) -> None:
         self.on_assigned: RangeCallback | None = options["on_assigned"]
         self.on_revoked: RangeCallback | None = options["on_revoked"]
         self.on_lost: Callable[[], object] | None = options["on_lost"]
+        self.run: Callable[[Any], Any] | None = options["run"]
 
     @abstractmethod
     def start(self, call: RangeCallback, ranges: Ranges, scope: Scope) -> Future[None]:
         """Run a callback inside `with scope`, and return a future for its end."""
+
+    @abstractmethod
+    def start_task(self, task: PartitionTask) -> Callable[[], None]:
+        """Start calling `run` without blocking, and return a function that asks it to end."""
 
     @abstractmethod
     def report_loss(self) -> None:
@@ -63,11 +69,13 @@ class Handover:
     Attributes:
         held: ranges that were passed to `on_assigned`, and for which `on_revoked` has not returned.
         turn: held during each wait for the program. Such a wait must not be cancelled.
+        tasks: the calls of `run`, which follow the served ranges.
     """
 
     def __init__(self, served: ServedRanges, callbacks: Callbacks) -> None:
         self.held: Ranges = ()
         self.turn = asyncio.Lock()
+        self.tasks = PartitionTasks(served, None if callbacks.run is None else callbacks.start_task)
         self._served = served
         self._callbacks = callbacks
 
@@ -81,7 +89,10 @@ class Handover:
             self.held = with_hash(assignment.ranges, assignment.hash)
             served.view = View(lease, assignment.handoff, assignment.hash, served.view.ranges)
             gained = subtract(self.held, served.view.ranges)
-            return await self._call("on_assigned", self._callbacks.on_assigned, gained, self.held)
+            on_assigned = self._callbacks.on_assigned
+            has_succeeded = await self._call("on_assigned", on_assigned, gained, self.held)
+            self.tasks.update()
+            return has_succeeded
 
     async def revoke(self, *, kept: Ranges = ()) -> bool:
         """Stop serving all ranges except `kept`. Return False if the program may still use them."""
@@ -92,6 +103,7 @@ class Handover:
                 return True
             ranges = with_hash(intersect(served.view.ranges, kept), served.view.hash)
             served.view = served.view._replace(ranges=ranges)
+            self.tasks.update()
             if not await self._wait_for_blocks():
                 return False
             if not await self._call("on_revoked", self._callbacks.on_revoked, lost, ranges):

@@ -98,6 +98,8 @@ class Membership:
             raise
 
     async def _start(self) -> None:
+        if self._callbacks.run is not None:
+            await self._cache.check_tasks()
         while True:
             lease = await self._open_session()
             try:
@@ -116,8 +118,12 @@ class Membership:
         """Open a session for the member, which must hold no ranges."""
         loop = asyncio.get_running_loop()
 
-        def ended(_: str) -> None:
+        def ended(reason: str) -> None:
+            text = "member %s of ring %s has lost its session, and with it all its keys: %s"
+            _log.warning(text, self._member, self._cache.name, reason)
             loop.call_soon_threadsafe(self._changed.set)
+            # `_follow` may be waiting for one slow task, while all others must end now.
+            loop.call_soon_threadsafe(self._handover.tasks.update)
 
         await self._stop_reader()
         async with self._connection.deadlines.limit():
@@ -200,6 +206,7 @@ class Membership:
                 " share keys with others; stop all members and configure the ring again",
                 *(self._cache.name, self._member),
             )
+        self._handover.tasks.points = assignment.partitions
         if not await self._handover.revoke(kept=assignment.ranges):
             return False
         if assignment.awaited and assignment.version > self._acknowledged:
@@ -216,6 +223,7 @@ class Membership:
             if version is None:
                 return None
             self._own_sessions = {lease.id}
+            _log.info("member %s has rejoined ring %s", self._member, self._cache.name)
             return await self._start_reader(version)
 
     async def _check_session(self, lease: Lease) -> None:
@@ -345,6 +353,8 @@ class Membership:
 
     def _lose(self, reason: str) -> None:
         if self._ending is None:
+            text = "%s is no longer a member of ring %s: %s"
+            _log.warning(text, self._member, self._cache.name, reason)
             self.end(reason)
             self._callbacks.report_loss()
 
@@ -352,6 +362,7 @@ class Membership:
         """Start to end the membership, once. The task returns the error of its last request."""
         if self._ending is None:
             self.served.is_closed, self._end_reason = True, reason
+            self._handover.tasks.update()  # at once, as at the end of a session
             self._ending = asyncio.create_task(self._end())
         return self._ending
 
@@ -361,7 +372,7 @@ class Membership:
                 async with self._handover.turn:
                     self._task.cancel()
                 await asyncio.wait([self._task])
-            is_revoked = await self._handover.revoke()
+            is_revoked = await self._revoke_all()
             self.has_stopped.set()
             self.leases.stop_renewing()
             await self._stop_reader()
@@ -376,6 +387,24 @@ class Membership:
             self._group.discard(self)
             self._finish_drains(list(self._drains))
         return None
+
+    async def _revoke_all(self) -> bool:
+        """Revoke all ranges, with retries of `on_revoked`. Return False if it has not succeeded."""
+        loop = asyncio.get_running_loop()
+        give_up_at = math.inf
+        while not await self._handover.revoke():
+            closes_at = self._group.stop_deadline or math.inf
+            give_up_at = min(give_up_at, loop.time() + exits.STOP_TIMEOUT, closes_at)
+            # The member needs a further moment to tell the cluster before its client closes.
+            if not self._callbacks.can_run() or loop.time() + 2 * RETRY_DELAY > give_up_at:
+                text = "member %s leaves ring %s, although on_revoked has not succeeded%s"
+                effect = "; its keys move when its session expires"
+                handoff = self.served.view.handoff
+                if self._callbacks.on_revoked is not None:
+                    _log.error(text, self._member, self._cache.name, effect if handoff else "")
+                return False
+            await asyncio.sleep(RETRY_DELAY)
+        return True
 
     async def _withdraw(self, lease: Lease, *, is_revoked: bool) -> None:
         """Remove the member. Unless `is_revoked`, its keys move only when the session expires."""
@@ -394,6 +423,9 @@ class Memberships:
 
     Args:
         new_leases: creates the manager of one member's sessions.
+
+    Attributes:
+        stop_deadline: the result of `stop`; None before its first call.
     """
 
     def __init__(
@@ -402,7 +434,7 @@ class Memberships:
         self.connection = connection
         self.new_leases = new_leases
         self._members: set[Membership] = set()
-        self._stop_deadline: float | None = None
+        self.stop_deadline: float | None = None
 
     def current(self) -> set[Membership]:
         """Return the members. Thread-safe."""
@@ -414,7 +446,7 @@ class Memberships:
 
     def add(self, member: Membership) -> None:
         """Add a member. Raises Misused after `stop`."""
-        if self._stop_deadline is not None:
+        if self.stop_deadline is not None:
             raise Misused("the client is closed", reason="closed")
         self._members.add(member)
 
@@ -430,16 +462,16 @@ class Memberships:
         Returns:
             That deadline, as a time of the running loop.
         """
-        if self._stop_deadline is None:
-            self._stop_deadline = asyncio.get_running_loop().time() + exits.STOP_TIMEOUT
+        if self.stop_deadline is None:
+            self.stop_deadline = asyncio.get_running_loop().time() + exits.STOP_TIMEOUT
         members = self.current()
         for member in members:
             member.end("its client was closed")
         with suppress(TimeoutError):
-            async with asyncio.timeout_at(self._stop_deadline):
+            async with asyncio.timeout_at(self.stop_deadline):
                 for member in members:
                     await member.has_stopped.wait()
-        return self._stop_deadline
+        return self.stop_deadline
 
     async def wait_until_left(self) -> None:
         """Wait until the members that have stopped have also told the cluster."""

@@ -115,6 +115,13 @@ class ServedRanges:
                 return found
             self.end(blocks)
 
+    def begin_at(self, point: int, blocks: list[Work]) -> Range | None:
+        """Open a block like `begin`, for a position. Return None if it may not be served."""
+        blocks.append(block := Work(self._work, point))
+        self._work.add(block)
+        view = self.view
+        return view.find(point) if view.handoff and not self.is_closed else None
+
     def end(self, blocks: list[Work]) -> None:
         """End the last of `blocks`. It stays listed until then, in case a signal handler raises."""
         self._work.discard(blocks[-1])

@@ -88,6 +88,16 @@ def check_callback(option: str, function: Any, *, awaited: bool) -> None:
         raise _unprotected(f"{option}={display_name(function)}", f"is a {kind}", field=option)
 
 
+def check_coroutine_function(option: str, function: Any) -> None:
+    """Raise WrongType unless the function is None, an `async def`, or a wrapper of one."""
+    if function is not None and COROUTINE not in (_kind(function), _kind(_innermost(function))):
+        text = (
+            f"{option}={display_name(function)} is not a {COROUTINE}: pass an `async def`, or a"
+            " functools.partial of one"
+        )
+        raise WrongType(text, field=option, allowed=f"a {COROUTINE}")
+
+
 def check_function(option: str, function: Any, *, awaited: bool, optional: bool = False) -> None:
     """Do the same as `check_callback` for a function that runs under no lock.
 

@@ -20,18 +20,37 @@ from raftcoord.client.options import (
     check_options,
     check_values,
     parse_member_options,
+    parse_ring_options,
 )
 from raftcoord.client.rings.cache import RingCache, RingSnapshot, warn_of_inherited_watch
 from raftcoord.client.rings.handover import Callbacks, RangeCallback, Scope
 from raftcoord.client.rings.membership import Membership, ignoring_closed_client
 from raftcoord.client.rings.ranges import Range, Ranges
 from raftcoord.client.rings.serving import Serving
+from raftcoord.client.rings.tasks import RESTART_DELAY, BasePartition, PartitionTask
 from raftcoord.client.runtime import threads, waits
 from raftcoord.client.runtime.callables import check_callback, ensure_finished
 from raftcoord.client.runtime.handles import Handle
+from raftcoord.hashring.partitions import PartitionId
 from raftcoord.results import MemberState
 
 _log = logging.getLogger("raftcoord.client")
+
+
+class Partition(BasePartition):
+    """A partition that the option `run` of `Ring.join` is working on.
+
+    Attributes:
+        ring: name of the ring.
+        id: the partition's number or name.
+        token: fencing token, greater than that of every earlier owner. `sql.fence` takes the
+            partition itself.
+        revoked: event that is set when the function must return.
+    """
+
+    def __init__(self, ring: str, partition: PartitionId, token: int) -> None:
+        super().__init__(ring, partition, token)
+        self.revoked = waits.new_event()
 
 
 class Member(Handle):
@@ -127,6 +146,9 @@ class Member(Handle):
     def leave(self) -> None:
         """Wait for the open `serving` blocks and for `on_revoked`, then leave the ring.
 
+        The calls of `run` are such blocks. If `on_revoked` raises, it is retried for up to 10 s.
+        After that, the member logs an error and leaves.
+
         Inside such a block or a callback, this returns at once, and the member leaves afterwards.
         """
         self._served.is_closed = True
@@ -156,7 +178,7 @@ class _CallbackThread(Callbacks):
 
     def open(self) -> None:
         """Start the thread, if the member has a callback for it."""
-        if self.on_assigned is not None or self.on_revoked is not None:
+        if any(call is not None for call in (self.on_assigned, self.on_revoked, self.run)):
             threads.start("raftcoord-member", self._serve)
 
     def _serve(self) -> None:
@@ -179,6 +201,34 @@ class _CallbackThread(Callbacks):
 
         self._jobs.put(job)
         return ended
+
+    def start_task(self, task: PartitionTask) -> Callable[[], None]:
+        partition = Partition(task.ring, task.partition, task.token)
+
+        def start() -> None:
+            try:
+                threads.start(f"raftcoord-partition-{partition.id}", self._repeat, task, partition)
+            except Misused:
+                task.log_failure()
+                task.end()
+
+        self._jobs.put(start)  # starting a thousand threads here would delay the renewals
+        return partition.revoked.set
+
+    def _repeat(self, task: PartitionTask, partition: Partition) -> None:
+        assert self.run is not None
+        try:
+            while not task.is_revoked:
+                try:
+                    with task.serving() as may_run:
+                        if may_run:
+                            ensure_finished(self.run, self.run(partition))
+                except (Exception, SystemExit):  # noqa: BLE001  # user code may raise anything
+                    task.log_failure()
+                if partition.revoked.wait(RESTART_DELAY):
+                    break
+        finally:
+            task.end()
 
     def report_loss(self) -> None:
         self._member.lost.set()
@@ -238,6 +288,14 @@ class Ring(Forkable, Handle):
         """Return a mapping from each key to the member that owns it."""
         return self._snapshot().owners(keys)
 
+    def partition(self, key: str) -> int:
+        """Return the number of the key's partition, from 0.
+
+        Raises:
+            Misused: the ring's `partitions` is not a number.
+        """
+        return self._snapshot().partition(key)
+
     def replicas(self, key: str, count: int | None = None) -> list[str]:
         """Return the key's owner and the members that follow it, preferring different zones.
 
@@ -259,10 +317,10 @@ class Ring(Forkable, Handle):
 
         Raises:
             Malformed: an option is invalid.
-            RingInUse: the change affects `handoff` or a handoff ring's placement, and the ring has
-                members or awaits an acknowledgement.
+            RingInUse: the ring has members or awaits an acknowledgement, and the change affects
+                `handoff`, a handoff ring's placement, or `partitions` other than their names.
         """
-        return self._core.background.run(self._cache.configure(options))
+        return self._core.background.run(self._cache.configure(parse_ring_options(options)))
 
     def join(self, member: str, **options: Unpack[MemberOptions]) -> Member:
         """Join the ring. The membership is renewed in the background.
@@ -270,6 +328,9 @@ class Ring(Forkable, Handle):
         Args:
             member: id of the new member. It replaces an existing member with this id.
             **options: see `MemberOptions`.
+
+        Raises:
+            Misused: `run` is given, and the ring lacks `partitions` or `handoff`.
         """
         return Member(self._core, self._cache, member, options)
 

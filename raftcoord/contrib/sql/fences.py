@@ -13,6 +13,7 @@ from typing import Any, Final, get_args
 from raftcoord import arguments
 from raftcoord.client import Misused
 from raftcoord.client.locks.grants import BaseGrant
+from raftcoord.client.rings.tasks import BasePartition
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.operations.driver import Fence, FenceKind
@@ -25,7 +26,7 @@ _MAX_TOKEN: Final = 2**63 - 1
 
 def fence(
     connection: Any,
-    grant: BaseGrant | None = None,
+    grant: BaseGrant | BasePartition | None = None,
     *,
     name: str | None = None,
     token: int | None = None,
@@ -46,7 +47,8 @@ def fence(
 
     Args:
         connection: a blocking driver's, SQLAlchemy's or Django's connection, or a session.
-        grant: the grant of one or several exclusive locks, or the term of an election.
+        grant: the grant of one or several exclusive locks, the term of an election, or the
+            partition that a ring member's `run` has got. The latter has the name `RING/ID`.
         name: instead of `grant`, what `token` protects, such as a key of a ring.
         token: a number that is greater for each new holder of `name`.
         kind: `"lock"` or `"election"` to share the row of `name` with callers that pass a grant.
@@ -66,7 +68,7 @@ def fence(
 
 async def async_fence(
     connection: Any,
-    grant: BaseGrant | None = None,
+    grant: BaseGrant | BasePartition | None = None,
     *,
     name: str | None = None,
     token: int | None = None,
@@ -95,13 +97,16 @@ def _parse(grant: object, name: object, token: object, kind: FenceKind) -> list[
             raise arguments.WrongType(text, field="token", allowed="an int")
         fields.number("token", token, 0, _MAX_TOKEN)
         return [Fence(kind, fields.name("name", arguments.name("name", name)), token)]
-    allowed = "a grant (`with lock as grant`), a term, or name= and token="
-    if not isinstance(grant, BaseGrant):
+    allowed = "a grant (`with lock as grant`), a term, a partition, or name= and token="
+    if not isinstance(grant, BaseGrant | BasePartition):
         text = f"a fence needs {allowed}, not {type(grant).__name__}"
         raise arguments.WrongType(text, field="grant", allowed=allowed)
     if (name, token, kind) != (None, None, "other"):
         text = "a grant has its own name, token and kind: pass either the grant or those"
         raise Malformed(text, field="grant", allowed=allowed)
+    if isinstance(grant, BasePartition):
+        joined = fields.name("the name of the ring and its partition", f"{grant.ring}/{grant.id}")
+        return [Fence("other", joined, grant.token)]
     spec = grant._hold.spec
     if spec.sharing != ("exclusive", None, None):
         text = (

@@ -59,7 +59,7 @@ class MemberChange(NamedTuple):
     """Change of a member that must be applied to the segments.
 
     Args:
-        id: the member's id.
+        id: the member's id; None if only the names of the ring's partitions change.
         was: its previous record; None if it is joining.
         members: all members after the change.
         before: the ring's points before the change.
@@ -68,7 +68,7 @@ class MemberChange(NamedTuple):
     """
 
     version: int
-    id: str
+    id: str | None
     was: Member | None
     members: Mapping[str, Member | None]
     before: HashRing
@@ -182,11 +182,12 @@ class Handoff:
 
     def follow(self, name: str, change: MemberChange) -> Incremental[None]:
         """Apply a change of a member to the segments."""
-        was, now = change.was, change.members.get(change.id)
+        was = change.was
+        now = None if change.id is None else change.members.get(change.id)
         left, came = _born(was), _born(now)
         if left == came:
             left = came = NO_OWNER
-        if now is not None and now.session is not None and came:
+        if change.id is not None and now is not None and now.session is not None and came:
             self._add_incarnation(name, change.id, now.session, came)
         moves = []
         for move in moved_incrementally(change.before, change.after):
@@ -195,7 +196,8 @@ class Handoff:
             else:
                 owner = None if move.after is None else change.members[move.after]
                 moves.append((move.first, move.last, _born(owner)))
-        if left and came:  # new session: the ranges that the member keeps change owner too
+        # With a new session, the ranges that the member keeps change their owner too.
+        if change.id is not None and left and came:
             moves += [(*span, came) for span in owned(change.after, change.id)]
         yield from self._reassign(name, change.version, moves, left if change.dead else NO_OWNER)
         if left and was is not None and was.session is not None:

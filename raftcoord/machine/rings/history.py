@@ -10,16 +10,19 @@ from typing import NamedTuple
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import HashChanged, UnknownVersion, VersionForgotten
 from raftcoord.hashring import HashRing
+from raftcoord.hashring.partitions import Dealt, PartitionRing, Partitions
 from raftcoord.incremental import Incremental
 from raftcoord.machine.rings.records import Change, Member, MemberView, Ring, RingView, Settings
 
 
 class RingVersion(NamedTuple):
-    """Contents of one version of a ring."""
+    """Contents of one version of a ring. Without partitions, the last two are None."""
 
     version: int
     settings: Settings
     members: dict[str, Member]
+    partitions: Partitions | None = None
+    dealt: Dealt | None = None
 
 
 def at_version(
@@ -87,6 +90,8 @@ def view(name: str, then: RingVersion) -> RingView:
         hash=settings.hash,
         handoff=settings.handoff,
         members=tuple(members),
+        partitions=then.partitions,
+        dealt=then.dealt,
     )
 
 
@@ -105,6 +110,8 @@ def active_members(members: Mapping[str, Member | None]) -> tuple[dict[str, floa
 def points_at(then: RingVersion, near: HashRing) -> Incremental[HashRing]:
     """Derive the points of one version from those of another, if their settings allow it."""
     settings = then.settings
+    if then.dealt is not None:
+        return PartitionRing.build(*active_members(then.members), then.dealt)
     if (settings.virtual_nodes, settings.hash) != (near.virtual_nodes, near.algorithm.id):
         near = HashRing((), settings.virtual_nodes, settings.hash)
     return near.changed_incrementally(*active_members(then.members))
@@ -112,7 +119,8 @@ def points_at(then: RingVersion, near: HashRing) -> Incremental[HashRing]:
 
 def check_comparable(name: str, then: RingVersion, now: RingVersion) -> None:
     """Raise HashChanged if the versions use different algorithms."""
-    before, after = then.settings.hash, now.settings.hash
+    before = then.settings.algorithm.id
+    after = now.settings.algorithm.id
     if before != after:
         raise HashChanged(
             f"ring {name} had {before} points in version {then.version}, and has"

@@ -10,7 +10,8 @@ from itertools import compress, product, repeat
 from operator import is_not
 from typing import NamedTuple, Self
 
-from raftcoord.hashring import ALGORITHMS, HashRing, moved_incrementally, owned_incrementally
+from raftcoord.hashring import HashRing, moved_incrementally, owned_incrementally
+from raftcoord.hashring.partitions import partition_ids
 from raftcoord.incremental import Incremental, batches
 from raftcoord.machine.rings.reads import RingReads
 from raftcoord.machine.rings.records import Member
@@ -41,14 +42,17 @@ class Ownership(ABC):
 
     Attributes:
         digits: hexadecimal digits per position.
+        dealt: member → its partitions; None if the ring has no partitions.
     """
 
     def __init__(self, rings: RingReads, name: str) -> None:
         ring = rings.table.rows[name]
         self.version = ring.version
         self.settings = ring.settings
-        self.digits = 2 * ALGORITHMS[ring.settings.hash].width
+        self.digits = 2 * ring.settings.algorithm.width
         self.members: dict[str, Member] = rings.current_members(name)
+        self.dealt = rings.dealt(name)
+        self.partition_count = len(partition_ids(rings.layouts.partitions(name) or 0))
 
     @abstractmethod
     def owed(self, member: str) -> int:

@@ -5,12 +5,13 @@ rehashed: 128,000 points take 0.2 s to compute and 0.0015 s to update. Both are 
 the callers that need the same ring share.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from raftcoord.commands import RingBounds, TransactionBounds, bounds
 from raftcoord.hashring import HashRing, position
+from raftcoord.hashring.partitions import Dealt, PartitionRing
 from raftcoord.incremental import Incremental, Shared, as_incremental
 from raftcoord.machine.rings.history import active_members
 from raftcoord.machine.rings.records import Member, Ring
@@ -39,14 +40,28 @@ class _Entry(NamedTuple):
     size: int
 
 
-class PointCache:
-    """LRU cache of ring points. `size` is their memory in bytes."""
+class _Source(NamedTuple):
+    """The data from which the points of the ring with this record are computed."""
 
-    def __init__(self) -> None:
+    ring: Ring
+    weights: dict[str, float]
+    zones: dict[str, str]
+    dealt: Dealt | None
+
+
+class PointCache:
+    """LRU cache of ring points. `size` is their memory in bytes.
+
+    Args:
+        dealt: returns the current partitions of a ring's members, or None if it has none.
+    """
+
+    def __init__(self, dealt: Callable[[str], Dealt | None]) -> None:
+        self._dealt = dealt
         self._cached: dict[str, _Entry] = {}
         # Weak, so that a computation ends when all its callers have been cancelled.
         self._computing: WeakValueDictionary[str, Shared[_Entry]] = WeakValueDictionary()
-        self._last_asked: tuple[Ring, dict[str, float], dict[str, str]] | None = None
+        self._last_asked: _Source | None = None
         self._evicted: list[tuple[bytes, ...]] = []
         self.size = 0
 
@@ -59,36 +74,31 @@ class PointCache:
         if cached is not None and cached.ring is ring:
             self._cached[name] = self._cached.pop(name)
             return as_incremental(cached.points)
-        if self._last_asked is None or self._last_asked[0] is not ring:
-            self._last_asked = ring, *active_members(members)  # once for concurrent lookups
-        return self._load(name, *self._last_asked)
+        if self._last_asked is None or self._last_asked.ring is not ring:
+            # Once for concurrent lookups.
+            self._last_asked = _Source(ring, *active_members(members), self._dealt(name))
+        return self._load(name, self._last_asked)
 
-    def _load(
-        self, name: str, ring: Ring, weights: dict[str, float], zones: dict[str, str]
-    ) -> Incremental[HashRing]:
+    def _load(self, name: str, source: _Source) -> Incremental[HashRing]:
         computing = self._computing.get(name)
         entry = self._cached.get(name) if computing is None else (yield from computing.join())
-        if entry is None or entry.ring is not ring:
-            computing = Shared(self._compute(name, ring, weights, zones, entry))
+        if entry is None or entry.ring is not source.ring:
+            computing = Shared(self._compute(name, source, entry))
             self._computing[name] = computing
             del entry  # so that `free_evicted` holds the last reference to its points
             entry = yield from computing.join()
         yield from self.free_evicted()
         return entry.points
 
-    def _compute(
-        self,
-        name: str,
-        ring: Ring,
-        weights: dict[str, float],
-        zones: dict[str, str],
-        near: _Entry | None,
-    ) -> Incremental[_Entry]:
-        if near is not None and _alike(near.ring, ring):
-            start = near.points
+    def _compute(self, name: str, source: _Source, near: _Entry | None) -> Incremental[_Entry]:
+        ring, weights, zones, dealt = source
+        if dealt is not None:
+            points = yield from PartitionRing.build(weights, zones, dealt)
+        elif near is not None and _alike(near.ring, ring):
+            points = yield from near.points.changed_incrementally(weights, zones)
         else:
-            start = HashRing((), ring.settings.virtual_nodes, ring.settings.hash)
-        points = yield from start.changed_incrementally(weights, zones)
+            empty = HashRing((), ring.settings.virtual_nodes, ring.settings.hash)
+            points = yield from empty.changed_incrementally(weights, zones)
         self._computing.pop(name, None)
         self.keep(name, ring, points)
         return self._cached[name]

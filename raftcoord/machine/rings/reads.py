@@ -17,13 +17,13 @@ from raftcoord.errors import (
     UnknownRing,
 )
 from raftcoord.hashring import (
-    ALGORITHMS,
     DEFAULT_BALANCE,
     HashRing,
     Spread,
     moved_incrementally,
     owned_incrementally,
 )
+from raftcoord.hashring.partitions import Dealt
 from raftcoord.incremental import Incremental, Shared, finish
 from raftcoord.machine.rings.handoff import Handoff, Incarnation
 from raftcoord.machine.rings.history import (
@@ -33,6 +33,7 @@ from raftcoord.machine.rings.history import (
     points_at,
     view,
 )
+from raftcoord.machine.rings.layouts import Layouts
 from raftcoord.machine.rings.points import PointCache
 from raftcoord.machine.rings.ranges import Ranges, Shares, merged, shares
 from raftcoord.machine.rings.records import (
@@ -108,9 +109,10 @@ class RingReads:
             ),
         )
         self._members_by_ring: dict[str, dict[str, Member | None]] = {}
-        self._points = PointCache()
+        self._points = PointCache(self.dealt)
         self._last_plan: tuple[tuple[str, int, int], Shared[Ranges]] | None = None
         self.handoff = Handoff(store, sessions, self._ring_payers.of)
+        self.layouts = Layouts(store, self._ring_payers.of)
 
     # Reads.
 
@@ -123,7 +125,16 @@ class RingReads:
 
     def _at_version(self, name: str, version: int | None) -> RingVersion:
         ring = self._require(name)
-        return at_version(name, ring, self.current_members(name), self.changes.rows, version)
+        then = at_version(name, ring, self.current_members(name), self.changes.rows, version)
+        if not then.settings.has_partitions:
+            return then
+        layout = self.layouts.at(name, newest=ring.version, version=then.version)
+        return then._replace(partitions=layout.partitions, dealt=layout.dealt(then.members))
+
+    def dealt(self, name: str) -> Dealt | None:
+        """Return each member's current partitions, or None if the ring has no partitions."""
+        layout = self.layouts.current.get(name)
+        return None if layout is None else layout.dealt(self.current_members(name))
 
     def current_members(self, name: str) -> dict[str, Member]:
         """Return the members of an existing ring, in the order of their ids."""
@@ -145,7 +156,7 @@ class RingReads:
                 return (yield from merged(spans))
             return (yield from merged(handoff.owned_by(born, spans)))
 
-        return Owned(ring.version, 2 * ALGORITHMS[ring.settings.hash].width, ranges())
+        return Owned(ring.version, 2 * ring.settings.algorithm.width, ranges())
 
     def plan(self, name: str, before: int, after: int | None = None) -> Plan:
         """Return the ranges that move between two versions; `after` defaults to the current one.
@@ -159,7 +170,7 @@ class RingReads:
         key = name, then.version, now.version
         if self._last_plan is None or self._last_plan[0] != key:
             self._last_plan = key, Shared(_moves(then, now, self.points(name)))
-        digits = 2 * ALGORITHMS[now.settings.hash].width
+        digits = 2 * now.settings.algorithm.width
         return Plan(then.version, now.version, digits, self._last_plan[1].join())
 
     def whole(self, name: str, version: int | None, samples: int) -> Whole:
@@ -168,7 +179,7 @@ class RingReads:
         Raises UnknownRing, UnknownVersion or VersionForgotten.
         """
         then, loading = self._at_version(name, version), self.points(name)
-        empty = HashRing((), then.settings.virtual_nodes, then.settings.hash)
+        empty = HashRing((), then.settings.virtual_nodes, then.settings.algorithm.id)
         size = 1 << 8 * empty.algorithm.width
 
         def divide() -> Incremental[Shares]:
@@ -208,7 +219,7 @@ class RingReads:
         """Return the result of a lookup of each key, without the members."""
         if not ring.settings.handoff:
             return [Found((), ring.version)] * len(keys)
-        locate = ALGORITHMS[ring.settings.hash].locate
+        locate = ring.settings.algorithm.locate
 
         def states(at: Callable[[bytes], Segment]) -> Iterator[Found]:
             for key in keys:
@@ -267,7 +278,7 @@ class RingReads:
             return None
         if not ring.settings.handoff:
             return finish(self.points(name)).owner(key)
-        position = ALGORITHMS[ring.settings.hash].locate(key.encode())
+        position = ring.settings.algorithm.locate(key.encode())
         server = self._server(name, self.handoff.at(name, position))
         return None if server is None else server.member
 

@@ -5,6 +5,8 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from raftcoord.commands import Meta
+from raftcoord.hashring import ALGORITHMS, Algorithm
+from raftcoord.hashring.partitions import KEY_ALGORITHM, PARTITIONS_HASH, Dealt, Partitions
 from raftcoord.incremental import Incremental
 from raftcoord.machine.rings.ranges import Ranges, Shares
 from raftcoord.machine.store.tables import Record
@@ -17,6 +19,16 @@ class Settings(Record, frozen=True):
     replicas: int
     hash: str
     handoff: bool
+
+    @property
+    def has_partitions(self) -> bool:
+        """Whether the ring has a `Layout`. Its `virtual_nodes` is then 0."""
+        return self.hash == PARTITIONS_HASH
+
+    @property
+    def algorithm(self) -> Algorithm:
+        """The algorithm that places the keys."""
+        return KEY_ALGORITHM if self.hash == PARTITIONS_HASH else ALGORITHMS[self.hash]
 
 
 class Member(Record, frozen=True):
@@ -66,7 +78,11 @@ class MemberView(Struct, frozen=True, gc=False):
 
 
 class RingView(Struct, frozen=True, gc=False):
-    """One version of a ring as shown to callers, members in the order of their ids."""
+    """One version of a ring as shown to callers, members in the order of their ids.
+
+    Args:
+        partitions, dealt: None if the ring has no partitions.
+    """
 
     name: str
     version: int
@@ -75,6 +91,8 @@ class RingView(Struct, frozen=True, gc=False):
     hash: str
     handoff: bool
     members: tuple[MemberView, ...]
+    partitions: Partitions | None = None
+    dealt: Dealt | None = None
 
 
 class Found(Struct, frozen=True, gc=False):

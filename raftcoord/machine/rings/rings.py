@@ -34,12 +34,9 @@ from raftcoord.errors import (
     UnknownRing,
     VersionConflict,
 )
-from raftcoord.hashring import (
-    ALGORITHMS,
-    DEFAULT_VIRTUAL_NODES,
-    point_count,
-)
-from raftcoord.incremental import Incremental
+from raftcoord.hashring import DEFAULT_VIRTUAL_NODES
+from raftcoord.hashring.partitions import Partitions
+from raftcoord.incremental import Incremental, finish
 from raftcoord.machine.events import Collection
 from raftcoord.machine.resource import Gauge, Resource, handles
 from raftcoord.machine.rings.handoff import MemberChange
@@ -51,6 +48,7 @@ from raftcoord.machine.rings.records import (
     Ring,
     Settings,
 )
+from raftcoord.machine.rings.settings import member_points, parse_settings, resets_handoff
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Store
 
@@ -81,12 +79,10 @@ class Rings(RingReads, Resource):
     # Commands.
 
     @handles(PutRing)
-    def put(self, command: PutRing, envelope: Envelope) -> RingChanged:
+    def put(self, command: PutRing, envelope: Envelope) -> Incremental[RingChanged]:
         """Create a ring or change its settings."""
         name = command.name
-        self._check_settings(command)
-        virtual_nodes = command.virtual_nodes or ALGORITHMS[command.hash].virtual_nodes
-        settings = Settings(virtual_nodes, command.replicas, command.hash, command.handoff)
+        settings, partitions = parse_settings(command)
         ring = self.table.get(name)
         self._check_version(name, ring, command.if_version)
         if command.if_exists is True and ring is None:
@@ -94,13 +90,23 @@ class Rings(RingReads, Resource):
         if command.if_exists is False and ring is not None:
             raise refuse(PreconditionFailed, name=name, version=ring.version, reason="ring")
         if ring is None:
-            return RingChanged(name, self._make(name, settings, envelope.identity).version, True)
-        if ring.settings == settings:
+            made = self._make(name, settings, envelope.identity)
+            yield from self._reset_layout(name, partitions, None)
+            return RingChanged(name, made.version, True)
+        present = self.layouts.partitions(name)
+        if ring.settings == settings and partitions == present:
             return RingChanged(name, ring.version, False)
-        points = sum(_point_count(settings, member.weight) for _, member in self._present(name))
+        if (
+            ring.settings == settings
+            and isinstance(partitions, tuple)
+            and isinstance(present, tuple)
+        ):
+            made = yield from self._change_names(name, ring, partitions, envelope.identity)
+            return RingChanged(name, made.version, True)
+        points = sum(member_points(settings, member.weight) for _, member in self._present(name))
         self._check_points(name, points)
-        resets = _resets_handoff(ring.settings, settings)
-        if resets:
+        resets = resets_handoff(ring.settings, settings)
+        if resets or partitions != present:
             self._check_unused(name, ring)
         changed = self._next(
             name, Ring(settings, ring.version, ring.first, points), ring, None, envelope.identity
@@ -108,8 +114,41 @@ class Rings(RingReads, Resource):
         if resets and ring.settings.handoff:
             self.handoff.end(name)
         if resets and settings.handoff:
-            self.handoff.begin(name, ALGORITHMS[settings.hash].width, changed.version)
+            self.handoff.begin(name, settings.algorithm.width, changed.version)
+        if partitions != present:
+            yield from self._reset_layout(name, partitions, changed.version)
         return RingChanged(name, changed.version, True)
+
+    def _reset_layout(
+        self, name: str, partitions: Partitions | None, version: int | None
+    ) -> Incremental[None]:
+        """Replace the partitions of a ring without members. `version` is as for `Layouts`."""
+        layout = None
+        if partitions is not None:
+            layout = yield from self.layouts.deal(name, partitions, before=(), members={})
+        self.layouts.replace(name, layout, version)
+
+    def _change_names(
+        self, name: str, ring: Ring, names: tuple[str, ...], payer: str
+    ) -> Incremental[Ring]:
+        """Add and remove named partitions. The others keep their points, so members may stay."""
+        members = self.current_members(name)
+        before = (yield from self.points(name)) if ring.settings.handoff else None
+        layout = yield from self.layouts.deal(name, names, before=members, members=members)
+        made = self._next(name, ring, ring, None, payer)
+        self.layouts.replace(name, layout, made.version)
+        if before is not None:
+            change = MemberChange(
+                version=made.version,
+                id=None,
+                was=None,
+                members=members,
+                before=before,
+                after=(yield from self.points(name)),
+                dead=False,
+            )
+            yield from self.handoff.follow(name, change)
+        return made
 
     @handles(JoinRing)
     def join(self, command: JoinRing, envelope: Envelope) -> Incremental[RingChanged]:
@@ -142,9 +181,9 @@ class Rings(RingReads, Resource):
             Settings(DEFAULT_VIRTUAL_NODES, 1, "md5", False) if ring is None else ring.settings
         )
         points = 0 if ring is None else ring.points
-        points += _point_count(settings, member.weight)
+        points += member_points(settings, member.weight)
         if before is not None:
-            points -= _point_count(settings, before.weight)
+            points -= member_points(settings, before.weight)
         elif ring is not None and self._full(name):
             raise refuse(
                 LimitReached,
@@ -156,6 +195,8 @@ class Rings(RingReads, Resource):
         self._check_points(name, points)
         if settings.handoff:
             self._check_handoff(name, settings, member_id, member)
+        elif settings.has_partitions and session is not None and not _matches(before, session):
+            self._check_leaving(session)
         if session is not None and (before is None or before.session != session):
             self._sessions.check_capacity(session)
         payer = envelope.identity
@@ -227,7 +268,8 @@ class Rings(RingReads, Resource):
             yield
         self._points.drop(name)
         for version in range(ring.first + 1, ring.version + 1):
-            self._change_payers.delete(self.changes, (name, version))
+            self._forget(name, version)
+        self.layouts.replace(name, None)
         self._ring_payers.delete(self.table, name)
         store.unset(self._members_by_ring, name)
         floor = max(store.counters.get("ring", 0), ring.version)
@@ -255,11 +297,16 @@ class Rings(RingReads, Resource):
             settings, version, points = ring.settings, ring.version + leap, 0
             for member_id, member in self._present(name):
                 if member.session is None:
-                    points += _point_count(settings, member.weight)
+                    points += member_points(settings, member.weight)
                 else:
                     self._member_payers.delete(self.members, (name, member_id))
             for kept in range(ring.first + 1, ring.version + 1):
-                self._change_payers.delete(self.changes, (name, kept))
+                self._forget(name, kept)
+            if (partitions := self.layouts.partitions(name)) is not None:
+                before = self.current_members(name)
+                staying = {key: each for key, each in before.items() if each.session is None}
+                dealing = self.layouts.deal(name, partitions, before=before, members=staying)
+                self.layouts.replace(name, finish(dealing))
             self._restart(name, Ring(settings, version, version, points))
         for incarnation in list(self.handoff.incarnations.rows):
             store.delete(self.handoff.incarnations, incarnation)
@@ -278,7 +325,7 @@ class Rings(RingReads, Resource):
         self._store.put(self.table, name, ring)
         if ring.settings.handoff:
             self.handoff.end(name)
-            self.handoff.begin(name, ALGORITHMS[ring.settings.hash].width, ring.version)
+            self.handoff.begin(name, ring.settings.algorithm.width, ring.version)
 
     def _check_version(self, name: str, ring: Ring | None, version: int | None) -> None:
         """Raise unless the ring is at the expected version."""
@@ -299,7 +346,7 @@ class Rings(RingReads, Resource):
         self._store.set(self._members_by_ring, name, {})
         self._store.emit("ring.changed", name, version)
         if settings.handoff:
-            self.handoff.begin(name, ALGORITHMS[settings.hash].width, version)
+            self.handoff.begin(name, settings.algorithm.width, version)
         return ring
 
     def _next(self, name: str, ring: Ring, before: Ring, member_id: str | None, payer: str) -> Ring:
@@ -310,15 +357,20 @@ class Rings(RingReads, Resource):
         change = Change(member_id, member, before.settings)
         self._change_payers.put(self.changes, (name, version), change, payer)
         if first > before.first:
-            self._change_payers.delete(self.changes, (name, first))
+            self._forget(name, first)
         made = Ring(ring.settings, version, first, ring.points)
         store.put(self.table, name, made)
         store.emit("ring.changed", name, version)
         return made
 
+    def _forget(self, name: str, version: int) -> None:
+        """Delete the undo records of a version."""
+        self._change_payers.delete(self.changes, (name, version))
+        self.layouts.forget(name, version)
+
     def _remove(self, name: str, member_id: str, *, dead: bool = False) -> Incremental[Ring]:
         ring, member = self.table.rows[name], self.members.rows[name, member_id]
-        points = ring.points - _point_count(ring.settings, member.weight)
+        points = ring.points - member_points(ring.settings, member.weight)
         payer = self._member_payers.of((name, member_id))
         return self._change(
             name=name,
@@ -355,7 +407,15 @@ class Rings(RingReads, Resource):
         made = self._next(
             name, Ring(ring.settings, ring.version, ring.first, points), ring, member_id, payer
         )
+        partitions = self.layouts.partitions(name)
+        former = () if partitions is None else self.current_members(name)
         self._place(name, member_id, was, member, payer)
+        if partitions is not None:
+            members = self.current_members(name)
+            layout = yield from self.layouts.deal(
+                name, partitions, before=former, members=members, changed=member_id
+            )
+            self.layouts.replace(name, layout, made.version)
         if before is not None:
             after = yield from self._points.load(name, made, inside)
             change = MemberChange(
@@ -389,13 +449,6 @@ class Rings(RingReads, Resource):
         if member.session is not None:
             self._sessions.add_holding(member.session, holding)
 
-    def _check_settings(self, command: PutRing) -> None:
-        nodes = command.virtual_nodes
-        if nodes is not None and not 1 <= nodes <= RingBounds.VIRTUAL_NODES:
-            raise refuse(Malformed, field="virtual_nodes", reason="virtual-nodes")
-        if not 1 <= command.replicas <= RingBounds.MEMBERS:
-            raise refuse(Malformed, field="replicas", reason="replicas")
-
     def _check_points(self, name: str, points: int) -> None:
         if points > RingBounds.RING_POINTS:
             raise refuse(
@@ -422,7 +475,7 @@ class Rings(RingReads, Resource):
     def _check_handoff(self, name: str, settings: Settings, member_id: str, member: Member) -> None:
         if member.session is None:
             raise refuse(SessionNeeded, ring=name, member=member_id)
-        if ALGORITHMS[settings.hash].relative and member.weight != 1:
+        if settings.algorithm.relative and member.weight != 1:
             # One heavy member would own nearly all points, and hand them off in one entry.
             raise refuse(
                 Malformed,
@@ -432,7 +485,7 @@ class Rings(RingReads, Resource):
                 ring=name,
                 hash=settings.hash,
             )
-        if _point_count(settings, member.weight) > RingBounds.HANDOFF_POINTS:
+        if member_points(settings, member.weight) > RingBounds.HANDOFF_POINTS:
             raise refuse(
                 LimitReached,
                 field="points",
@@ -444,11 +497,11 @@ class Rings(RingReads, Resource):
             self._check_leaving(member.session)
 
     def _check_leaving(self, session: int) -> None:
-        """Limit a session's members in handoff rings, because they all leave in one entry."""
+        """Limit a session's members in rings with handoff or partitions: all leave in one entry."""
         held = self._sessions.held_by(session)
-        ending = len(held.get("former", ())) + sum(
-            self.table.rows[name].settings.handoff for name, _ in held.get("member", ())
-        )
+        joined = [self.table.rows[name].settings for name, _ in held.get("member", ())]
+        ending = len(held.get("former", ()))
+        ending += sum(settings.handoff or settings.has_partitions for settings in joined)
         if ending >= RingBounds.HANDOFF_MEMBERS:
             raise refuse(
                 LimitReached,
@@ -474,20 +527,3 @@ class Rings(RingReads, Resource):
 def _matches(member: Member | None, session: int | None) -> bool:
     """Return whether the member exists with this session; None accepts any session."""
     return member is not None and session in (None, member.session)
-
-
-def _resets_handoff(before: Settings, settings: Settings) -> bool:
-    """Return whether new settings toggle handoff, or move keys of a handoff ring."""
-    return (before.handoff or settings.handoff) and before != Settings(
-        settings.virtual_nodes, before.replicas, settings.hash, settings.handoff
-    )
-
-
-def _point_count(settings: Settings, weight: float) -> int:
-    """Return the points that a member counts towards the limit.
-
-    A ketama ring has `virtual_nodes` points per member in total, regardless of the weights.
-    """
-    if ALGORITHMS[settings.hash].relative:
-        return settings.virtual_nodes
-    return point_count(settings.virtual_nodes, weight)

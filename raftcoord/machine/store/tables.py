@@ -54,6 +54,7 @@ Survival = bool | Literal["committed"]
 """
 
 MISSING: Any = object()
+_WORK = object()
 _DEFAULT_COST = Cost()
 _encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
 
@@ -501,6 +502,15 @@ class Store:
     def change_count(self) -> int:
         """Return the number of changes that the current entry has made."""
         return len(self._undo_log)
+
+    def add_work(self, changes: int) -> None:
+        """Count a computation that writes few rows as this many changes, for `work`."""
+        self.scratch[_WORK] = self.scratch.get(_WORK, 0) + changes
+
+    def work(self) -> int:
+        """Return the current entry's changes, including those counted by `add_work`."""
+        added: int = self.scratch.get(_WORK, 0)
+        return len(self._undo_log) + added
 
     def commit(self) -> tuple[Event, ...]:
         """Make the entry's changes final and return its events."""

@@ -3,7 +3,8 @@
 from collections import Counter
 from collections.abc import Iterator
 
-from raftcoord.incremental import Incremental
+from raftcoord.hashring.partitions import partition_ids, point_of
+from raftcoord.incremental import Incremental, batches
 from raftcoord.machine.rings.ranges import Range, merged
 from raftcoord.machine.rings.segments import BUCKETS, NO_OWNER, SegmentEditor
 from raftcoord.server.context import AppContext
@@ -11,6 +12,7 @@ from raftcoord.server.schemas import rings as schemas
 
 LISTED = 100
 """Ranges in a response. `/ranges` lists all of them, member by member."""
+PARTITIONS_PER_YIELD = 256
 
 
 def moving(
@@ -33,6 +35,7 @@ def moving(
     ages = {born: context.gateway.handoff_ages.of(name, one) for born, one in formers.items()}
     owners = {member.born: key for key, member in rings.current_members(name).items()}
     segments = handoff.frozen(name)
+    ids = partition_ids(rings.layouts.partitions(name) or 0)
     digits = len(f"{size - 1:x}")
 
     def move(first: int, last: int, former: int, owner: int) -> schemas.Move:
@@ -43,6 +46,17 @@ def moving(
             "from": formers[former].member,
             "to": owners.get(owner),
         }
+
+    def moving_partitions() -> Incremental[list[schemas.MovingPartition]]:
+        found: list[schemas.MovingPartition] = []
+        for batch in batches(ids, PARTITIONS_PER_YIELD):
+            for partition in batch:
+                part = segments.cleaned_at(point_of(partition, len(ids)))
+                if part.former != NO_OWNER:
+                    former = formers[part.former].member
+                    found.append({"id": partition, "from": former, "to": owners.get(part.owner)})
+            yield
+        return found
 
     def describe() -> Incremental[schemas.Moving]:
         ranges, length = yield from merged(_moving_segments(segments))
@@ -62,13 +76,16 @@ def moving(
             }
             for born, one in formers.items()
         ]
-        return {
+        view: schemas.Moving = {
             "share": length / size,
             "owed": owed,
             "count": len(ranges),
             "ranges": [move(*one) for one in ranges[:LISTED]],
             "around": around,
         }
+        if ids:
+            view["partitions"] = yield from moving_partitions()
+        return view
 
     return describe()
 

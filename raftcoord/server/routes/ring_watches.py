@@ -3,10 +3,11 @@
 All watches of one ring at this node share their work; see `gateway.publishers`.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from raftcoord.hashring.partitions import Dealt, PartitionId
 from raftcoord.incremental import Incremental, batches
 from raftcoord.machine.rings.ownership import Difference, Ownership, Piece, ownership
 from raftcoord.machine.rings.records import Member, Settings
@@ -18,7 +19,7 @@ from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import Untyped
 from raftcoord.server.handling.streaming import EVENTS, Message
 from raftcoord.server.routes import declare
-from raftcoord.server.routes.rings import member_view, of_rings
+from raftcoord.server.routes.rings import member_view, of_rings, partitions_view
 from raftcoord.server.routes.watch import HEARTBEAT
 from raftcoord.validation import fields
 
@@ -81,13 +82,21 @@ class _RingTopic:
         await self._context.gateway.confirm()
 
 
+class _Listed(NamedTuple):
+    """A member, its partitions, and the encoded view of both."""
+
+    member: Member
+    partitions: Sequence[PartitionId] | None
+    view: Encoded
+
+
 class _Members(_RingTopic):
     """The topic of a ring's settings and members. Each member is encoded once."""
 
     def __init__(self, context: AppContext, name: str) -> None:
         super().__init__(context, name)
         self._version = 0
-        self._members: dict[str, tuple[Member, Encoded]] = {}
+        self._members: dict[str, _Listed] = {}
 
     async def advance(self, following: Collection[str], starting: Collection[str]) -> Round:
         return await self._context.pacer.run(self._advance(bool(following), bool(starting)))
@@ -97,19 +106,22 @@ class _Members(_RingTopic):
         ring = rings.table.get(self._name)
         version, settings = (0, _NO_RING) if ring is None else (ring.version, ring.settings)
         before, is_changed = self._members, version != self._version
+        partitions = rings.layouts.partitions(self._name)
         changed = []
         if is_changed:
             self._version, self._members = version, {}
+            dealt = rings.dealt(self._name)
             for name, member in ({} if ring is None else rings.current_members(self._name)).items():
                 known = before.get(name)
-                if known is None or known[0] is not member:
-                    known = member, Encoded(member_view(name, member))
-                    changed.append(known[1])
+                own = _partitions_of(dealt, name)
+                if known is None or known.member is not member or known.partitions != own:
+                    known = _Listed(member, own, Encoded(member_view(name, member, dealt)))
+                    changed.append(known.view)
                     yield
                 self._members[name] = known
 
         def message(members: list[Encoded], left: list[str], *, whole: bool) -> dict[str, Message]:
-            value = {
+            value: dict[str, Any] = {
                 "whole": whole,
                 "version": version,
                 "virtual_nodes": settings.virtual_nodes,
@@ -119,6 +131,8 @@ class _Members(_RingTopic):
                 "members": members,
                 "left": left,
             }
+            if partitions is not None:
+                value["partitions"] = partitions_view(partitions)
             return {_ALL: Message("", str(version), Encoded(value))}
 
         changes, wholes = {}, {}
@@ -126,7 +140,7 @@ class _Members(_RingTopic):
             left = [name for name in before if name not in self._members]
             changes = message(changed, left, whole=False)
         if has_starting:
-            wholes = message([encoded for _, encoded in self._members.values()], [], whole=True)
+            wholes = message([each.view for each in self._members.values()], [], whole=True)
         return Round(changes, wholes)
 
 
@@ -162,17 +176,22 @@ class _Ranges(_RingTopic):
         return Round(changes | {key: wholes[key] for key in replaced}, wholes)
 
 
+def _partitions_of(dealt: Dealt | None, member: str) -> Sequence[PartitionId] | None:
+    return None if dealt is None else dealt.get(member, ())
+
+
 def _identity(state: Ownership, key: str) -> tuple[int | None, int | None] | None:
     member = state.members.get(key)
     return None if member is None else (member.session, member.born)
 
 
 def _is_affected(key: str, before: Ownership, now: Ownership, difference: Difference) -> bool:
-    """Return whether a member's ranges or record changed, or it owes a further acknowledgement."""
+    """Return whether a member's ranges, partitions or record changed, or it owes more."""
     return (
         key in difference.lost
         or key in difference.gained
         or before.members.get(key) is not now.members.get(key)
+        or _partitions_of(before.dealt, key) != _partitions_of(now.dealt, key)
         or now.owed(key) > before.owed(key)
     )
 
@@ -199,7 +218,7 @@ def _message(
     """Build a member's message. `state` is None if the ring does not exist."""
     version, settings = (0, _NO_RING) if state is None else (state.version, state.settings)
     member = None if state is None else state.members.get(key)
-    value = {
+    value: dict[str, Any] = {
         "whole": whole,
         "version": version,
         "hash": settings.hash,
@@ -209,6 +228,9 @@ def _message(
         "lost": lost,
         "gained": gained,
     }
+    if state is not None and state.dealt is not None:
+        value["partitions"] = list(state.dealt.get(key, ()))
+        value["partition_count"] = state.partition_count
     return Message("", str(version), value)
 
 

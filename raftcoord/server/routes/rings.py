@@ -21,11 +21,13 @@ from raftcoord.commands.refusals import refuse
 from raftcoord.commands.rings import HashId, MemberState
 from raftcoord.errors import (
     KeyReused,
+    Malformed,
     PreconditionFailed,
     UnknownMember,
     UnknownRing,
     VersionConflict,
 )
+from raftcoord.hashring.partitions import Dealt, Partitions
 from raftcoord.machine.rings import history
 from raftcoord.machine.rings.records import Member, MemberView, RingView
 from raftcoord.server.context import AppContext, ListQuery, ReadQuery, page, read_paced, to_response
@@ -45,6 +47,25 @@ from raftcoord.validation.fields import Allowed
 _Change = PutRing | JoinRing | LeaveRing | DeleteRing
 
 
+def _check_partitions(field: str, value: Partitions) -> Partitions:
+    """Validate the names. The state machine checks the rules that depend on other fields."""
+    if isinstance(value, int):
+        fields.number(field, value, 1, RingBounds.PARTITIONS)
+    elif 1 <= len(value) <= RingBounds.PARTITIONS:
+        for number, name in enumerate(value):
+            fields.name(f"{field}[{number}]", name)
+    else:
+        allowed = f"1 to {RingBounds.PARTITIONS} names"
+        text = f"{field} has {len(value)} names; allowed: {allowed}"
+        raise Malformed(text, field=field, limit=RingBounds.PARTITIONS, allowed=allowed)
+    return value
+
+
+_PARTITIONS = Allowed(
+    f"a whole number or a list of names, 1 to {RingBounds.PARTITIONS}", _check_partitions
+)
+
+
 class _Put(Fields):
     """The settings of a ring. An omitted one is reset to its default.
 
@@ -56,12 +77,15 @@ class _Put(Fields):
             libmemcached.
         handoff: lets at most one member serve a key at any time. Members then need a session, and
             must acknowledge the keys that they lose.
+        partitions: a number of equal partitions, or their names; at most 1,024 with `handoff`. The
+            cluster deals them out evenly. Omit `virtual_nodes`, `replicas` and `hash` with it.
     """
 
     virtual_nodes: Annotated[int | None, fields.count(RingBounds.VIRTUAL_NODES)] = None
     replicas: Annotated[int, fields.count(RingBounds.MEMBERS)] = 1
     hash: Annotated[HashId, Allowed("md5, xxh64, ketama")] = "md5"
     handoff: Annotated[bool, Allowed("true, false")] = False
+    partitions: Annotated[int | tuple[str, ...] | None, _PARTITIONS] = None
 
 
 class _Join(Fields):
@@ -99,7 +123,14 @@ class _Acknowledge(Fields):
 
 def put_ring(context: AppContext, request: Request, body: _Put) -> PutRing:
     """Create a ring or change its settings."""
-    return PutRing(request.names[0], body.virtual_nodes, body.replicas, body.hash, body.handoff)
+    return PutRing(
+        name=request.names[0],
+        virtual_nodes=body.virtual_nodes,
+        replicas=body.replicas,
+        hash=body.hash,
+        handoff=body.handoff,
+        partitions=body.partitions,
+    )
 
 
 def delete_ring(context: AppContext, request: Request) -> DeleteRing:
@@ -240,7 +271,8 @@ def _read_ring(context: AppContext, name: str, version: int | None, only: str | 
     rings = context.machine.rings
     if only is None:
         return rings.get(name, version)
-    if version is not None or (ring := rings.table.get(name)) is None:
+    ring = rings.table.get(name)
+    if version is not None or ring is None or ring.settings.has_partitions:
         whole = rings.get(name, version)
         return replace(whole, members=tuple(each for each in whole.members if each.id == only))
     member = rings.members.get((name, only))
@@ -282,18 +314,26 @@ def _deleted(reply: RingDeleted) -> schemas.RingVersion:
 
 
 def _view(ring: RingView) -> schemas.Ring:
-    return {
+    view: schemas.Ring = {
         "name": ring.name,
         "version": ring.version,
         "virtual_nodes": ring.virtual_nodes,
         "replicas": ring.replicas,
         "hash": ring.hash,
         "handoff": ring.handoff,
-        "members": [member_view(member.id, member) for member in ring.members],
+        "members": [member_view(member.id, member, ring.dealt) for member in ring.members],
     }
+    if ring.partitions is not None:
+        view["partitions"] = partitions_view(ring.partitions)
+    return view
 
 
-def member_view(name: str, member: Member | MemberView) -> results.MemberState:
+def partitions_view(partitions: Partitions) -> int | list[str]:
+    """Return the API form of a ring's partitions."""
+    return partitions if isinstance(partitions, int) else list(partitions)
+
+
+def member_view(name: str, member: Member | MemberView, dealt: Dealt | None) -> results.MemberState:
     """Return the API form of a member."""
     view: results.MemberState = {"id": name, "weight": member.weight, "state": member.state}
     if member.address is not None:
@@ -304,6 +344,8 @@ def member_view(name: str, member: Member | MemberView) -> results.MemberState:
         view["session"] = member.session
     if member.meta is not None:
         view["meta"] = member.meta
+    if dealt is not None:
+        view["partitions"] = list(dealt[name])
     return view
 
 

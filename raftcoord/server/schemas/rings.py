@@ -46,10 +46,12 @@ class Ring(TypedDict):
     """One version of a ring.
 
     Attributes:
-        virtual_nodes: points on the ring for a member of weight 1.
+        virtual_nodes: points on the ring for a member of weight 1; 0 with partitions.
         replicas: the number of members that a lookup returns by default.
-        hash: the function that places points and keys.
+        hash: the function that places points and keys, or `partitions`. A client that computes
+            owners itself must refuse a value that it does not know.
         handoff: whether at most one member may serve a key at any time.
+        partitions: their number, or their sorted names, if the ring has partitions.
     """
 
     name: str
@@ -59,6 +61,7 @@ class Ring(TypedDict):
     hash: str
     handoff: bool
     members: list[MemberState]
+    partitions: NotRequired[int | list[str]]
 
 
 class Rings(TypedDict):
@@ -167,6 +170,17 @@ class Share(TypedDict):
     share: _Share
 
 
+MovingPartition = TypedDict(
+    "MovingPartition",
+    {
+        "id": Annotated[int | str, means("the partition's number or name.")],
+        "from": Annotated[str, means("the member that has not yet acknowledged its loss.")],
+        "to": Annotated[str | None, means("the new owner; null if there is none.")],
+    },
+)
+MovingPartition.__doc__ = "A partition that waits for its previous owner."
+
+
 class OwedHandoff(TypedDict):
     """A member that has not acknowledged the loss of keys. It may have left the ring.
 
@@ -194,6 +208,7 @@ class Moving(TypedDict):
         count: the number of its ranges.
         ranges: the first 100 of them.
         around: its positions, as indexes into the ring's `around`.
+        partitions: all that are moving, if the ring has partitions.
     """
 
     share: float
@@ -201,6 +216,7 @@ class Moving(TypedDict):
     count: int
     ranges: list[Move]
     around: list[int]
+    partitions: NotRequired[list[MovingPartition]]
 
 
 class Shares(TypedDict):
