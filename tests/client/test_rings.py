@@ -78,7 +78,9 @@ def test_a_replaced_member_is_notified(driver: Driver) -> None:
     driver.run(scenario)
 
 
-def test_a_member_leaves_even_if_on_revoked_fails(driver: Driver) -> None:
+def test_a_member_leaves_even_if_on_revoked_fails(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario(driver: Driver) -> None:
         def fail(ranges: object) -> None:
             raise ZeroDivisionError
@@ -87,6 +89,7 @@ def test_a_member_leaves_even_if_on_revoked_fails(driver: Driver) -> None:
             await driver.until(lambda: len(served(member)) == len(KEYS))
         assert members(driver.cluster) == set()
 
+    monkeypatch.setattr("raftcoord.client.rings.membership.RETRY_DELAY", 10)  # no time for a retry
     driver.run(scenario)
 
 

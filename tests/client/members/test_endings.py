@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from raftcoord.client import AsyncClient, Client, Ring, leases
+from raftcoord.client.rings import membership
 from raftcoord.client.runtime import exits
 from tests.client.harness import AsyncDriver, Driver, InspectedCluster
 from tests.client.members.scenes import (
@@ -183,7 +184,7 @@ def test_an_ending_inside_a_callback_completes_after_it(
 
 @each_ending
 def test_keys_wait_for_the_lease_if_on_revoked_fails(
-    driver: Driver, elsewhere: Ring, end: Ending
+    driver: Driver, elsewhere: Ring, end: Ending, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(driver: Driver) -> None:
         old = await sole_owner(driver, ttl=60, on_revoked=lambda _: 1 / 0)
@@ -195,6 +196,54 @@ def test_keys_wait_for_the_lease_if_on_revoked_fails(
         driver.cluster.advance(40)
         driver.cluster.advance(40)  # a renewal in between would have kept the session
         await driver.until(lambda: serves_all(new))
+
+    monkeypatch.setattr(membership, "RETRY_DELAY", exits.STOP_TIMEOUT)  # no time for a retry
+    driver.run(scenario)
+
+
+@each_ending
+def test_an_ending_retries_on_revoked(
+    driver: Driver, elsewhere: Ring, end: Ending, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(driver: Driver) -> None:
+        divisors = [1, 0]
+        old = await sole_owner(driver, ttl=600, on_revoked=lambda _: 1 / divisors.pop())
+        await driver.call(end(driver, old))
+        await driver.call(old.leave())
+        assert not divisors
+        new = elsewhere.join("new")
+        await driver.until(lambda: serves_all(new))
+
+    monkeypatch.setattr(membership, "RETRY_DELAY", 0.01)
+    driver.run(scenario)
+
+
+def test_leave_gives_up_and_reports_a_failing_on_revoked(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario(driver: Driver) -> None:
+        old = await sole_owner(driver, on_revoked=lambda _: 1 / 0)
+        await driver.call(old.leave())
+        assert "on_revoked has not succeeded; its keys move when its session" in caplog.text
+
+    monkeypatch.setattr(membership, "RETRY_DELAY", 0.01)
+    monkeypatch.setattr(exits, "STOP_TIMEOUT", 0.1)
+    driver.run(scenario)
+
+
+def test_only_an_unwanted_loss_of_all_keys_is_logged(
+    driver: Driver, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario(driver: Driver) -> None:
+        old = await sole_owner(driver)
+        await driver.call(old.leave())
+        assert not caplog.text
+        old = await sole_owner(driver)
+        driver.cluster.advance(60)
+        await driver.until(lambda: "member old of ring r has lost its session" in caplog.text)
+        await driver.until(lambda: serves_all(old))
+        ENDINGS["removal"](driver, old)
+        await driver.until(lambda: "old is no longer a member of ring r" in caplog.text)
 
     driver.run(scenario)
 

@@ -46,7 +46,7 @@ def test_a_replaced_member_revokes_then_hands_over(
 @pytest.mark.usefixtures("level")
 @pytest.mark.parametrize("fails", [False, True], ids=["flushes", "fails"])
 def test_a_member_that_has_not_noticed_its_successor_leaves_it_alone(
-    driver: Driver, elsewhere: Ring, fails: bool
+    driver: Driver, elsewhere: Ring, monkeypatch: pytest.MonkeyPatch, fails: bool
 ) -> None:
     async def scenario(driver: Driver) -> None:
         load = SlowCallback(driver)  # while it runs, the member reads no assignment
@@ -66,6 +66,7 @@ def test_a_member_that_has_not_noticed_its_successor_leaves_it_alone(
         await driver.call(old.drain())
         assert listed(driver.cluster) == successor
 
+    monkeypatch.setattr("raftcoord.client.rings.membership.RETRY_DELAY", 10)  # no time for a retry
     driver.run(scenario)
 
 

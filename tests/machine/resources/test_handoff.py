@@ -279,8 +279,8 @@ TestHandover = pytest.mark.slow(Handover.TestCase)
 TestHandover.settings = settings(max_examples=60, stateful_step_count=50, deadline=None)
 
 
-def test_garbage_collector_does_not_track_partitions() -> None:
-    """There is a partition per point: scanning 100,000 would block a node for half a second."""
+def test_garbage_collector_does_not_track_segments() -> None:
+    """There is a segment per point: scanning 100,000 would block a node for half a second."""
     machine = Machine()
     commands: tuple[AnyCommand, ...] = (
         OpenSession(TTL),
@@ -338,8 +338,8 @@ def test_ketama_handoff_requires_weight_1() -> None:
     assert isinstance(replies[3], RingChanged)
 
 
-def test_acknowledgement_rewrites_no_partitions() -> None:
-    """All partitions that other members took from the first one await its acknowledgement."""
+def test_acknowledgement_rewrites_no_segments() -> None:
+    """All segments that other members took from the first one await its acknowledgement."""
     machine, index = Machine(), 0
 
     def do(command: AnyCommand) -> Any:

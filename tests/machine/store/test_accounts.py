@@ -40,6 +40,15 @@ def join_with_handoff(cluster, number):
     return join(cluster, number, session=cluster.call(c.OpenSession(HOUR)).id)
 
 
+def join_with_partitions(cluster, number):
+    if number == 0:
+        cluster.do(c.RaiseLevel(c.LEVELS.highest))
+    if number % 30 == 0:
+        names = tuple(f"tenant-{number + each}" for each in range(100))
+        cluster.call(c.PutRing(f"cache-{number // 30}", partitions=names))
+    return join(cluster, number)
+
+
 def put_key(cluster, number, **lifetime):
     put = c.PutKey(b"services/web/%08d" % number, bytes(40), **lifetime)
     return cluster.call(c.CommitKeys((put,)))
@@ -66,6 +75,7 @@ CASES = {
     "rings": lambda cluster, n: cluster.call(c.PutRing(f"cache-{n:08}")),
     "members": join,
     "members-with-handoff": join_with_handoff,
+    "members-with-partitions": join_with_partitions,
 }
 
 
