@@ -1,8 +1,11 @@
 """What the guides to sagas, transactions and rings leave in their databases, also after a crash."""
 
+import os
 import sqlite3
+import subprocess
+import sys
 from collections.abc import Iterator
-from contextlib import closing, nullcontext
+from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -11,14 +14,14 @@ from unittest.mock import patch
 import pytest
 
 from cluster.harness.waiting import wait_for
-from raftcoord.client import Client, GuardFailed, Range
+from raftcoord.client import Client, GuardFailed, Partition, Range
 from raftcoord.testing import MemoryCluster
 from tests.project.leftovers import unfinished
 from tests.project.reader import examples, run_example
+from tests.project.runner import ROOT
 
-SAGA, TRANSACTION, RING = (
-    examples(f"docs/guides/{name}.md")[0] for name in ("sagas", "transactions", "rings")
-)
+SAGA, TRANSACTION = (examples(f"docs/guides/{name}.md")[0] for name in ("sagas", "transactions"))
+POLLER, ASYNC_POLLER, RING = examples("docs/guides/rings.md")
 DIE_AFTER_CALL = """
 import os
 from raftcoord.client import {owner} as owner
@@ -162,6 +165,54 @@ def test_settle_finishes_the_payment_of_a_dead_process(
     assert unfinished(cluster.address) == []
 
 
+@contextmanager
+def started(program: str, cluster: MemoryCluster, name: str) -> Iterator[subprocess.Popen[str]]:
+    """Run a worker in a process of its own, and kill it at the end of the block."""
+    command = [sys.executable, "-c", program.replace("localhost:8080", cluster.address), name]
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def polling_tokens() -> set[str]:
+    """Return each tenant and token with which a worker has polled."""
+    if not column("polls", "select name from sqlite_master where name = 'polls'"):
+        return set()
+    return set(column("polls", "select tenant || ' ' || token from polls"))
+
+
+@pytest.mark.slow
+def test_pollers_share_the_tenants_and_hand_them_over(cluster: MemoryCluster) -> None:
+    with started(POLLER, cluster, "worker-0") as first:
+        wait_for(lambda: len(polling_tokens()) == 2, "polls of both tenants")
+        with started(ASYNC_POLLER, cluster, "worker-1") as second:
+            wait_for(lambda: len(polling_tokens()) == 3, "a poll by the second worker")
+            second.terminate()
+            assert second.communicate(timeout=60) == (None, "")
+        wait_for(lambda: len(polling_tokens()) == 4, "the tenant's return")
+        first.terminate()
+        assert first.communicate(timeout=60) == (None, "")
+    for tenant in "acme", "globex":
+        tokens = column("polls", f"select token from polls where tenant = '{tenant}'")
+        assert tokens == sorted(tokens)
+
+
+def test_poller_fences_the_former_owner() -> None:
+    def poll_once(tenant: str, token: int) -> None:
+        partition = Partition("tenants", tenant, token)
+        with patch.object(partition.revoked, "wait", side_effect=[False, True]):
+            definitions(POLLER)["work"](partition)
+
+    poll_once("acme", 8)
+    with pytest.raises(GuardFailed):
+        poll_once("acme", 7)
+    poll_once("globex", 7)  # each partition has its own fence
+    assert polling_tokens() == {"acme 8", "globex 7"}
+
+
 def test_ring_hands_over_and_fences_the_former_owner(cluster: MemoryCluster) -> None:
     assert run(RING, cluster) == ["east:9000", "west:9000"]
     east, west = column("jobs", "select token from runs")
@@ -177,7 +228,7 @@ def test_ring_hands_over_and_fences_the_former_owner(cluster: MemoryCluster) -> 
 
 def test_ring_caller_waits_for_an_owner(client: Client) -> None:
     ring = client.ring("jobs")
-    ring.configure(handoff=True)
+    ring.configure(partitions=1024, handoff=True)
     guide = definitions(RING)
     workers = guide["workers"] = {}
 

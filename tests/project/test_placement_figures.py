@@ -1,15 +1,17 @@
-"""What the guides say about the shares of a ring's members, and about uhashring's placement."""
+"""What the manual says about the placement of keys in rings, and in uhashring."""
 
 import re
+from hashlib import md5
 
 import pytest
 
 from raftcoord.hashring import ALGORITHMS, HashRing, owned, points
+from raftcoord.testing import MemoryCluster
 from tests.project.reader import DOCS
 
 SIZES = (20, 100)
-GUIDE = (DOCS / "guides/rings.md").read_text()
-ROWS = re.findall(r"^\| `(\w+)` \| (\d+) \| `(\S+)` \| (.*) \|$", GUIDE, re.M)
+PAGE = (DOCS / "reference/rings.md").read_text()
+ROWS = re.findall(r"^\| `(\w+)` \| (\d+) \| `(\S+)` \| (.*) \|$", PAGE, re.M)
 
 
 def excess(ring: HashRing) -> float:
@@ -21,12 +23,12 @@ def excess(ring: HashRing) -> float:
 
 
 def test_table_of_shares_is_found() -> None:
-    assert "| names | {} members | {} members |".format(*SIZES) in GUIDE
-    assert len(ROWS) == GUIDE.count("% |\n") > 0
+    assert "| names | {} members | {} members |".format(*SIZES) in PAGE
+    assert len(ROWS) == PAGE.count("% |\n") > 0
 
 
 @pytest.mark.parametrize(("algorithm", "virtual_nodes", "first_name", "figures"), ROWS)
-def test_shares_are_as_even_as_the_guide_says(
+def test_shares_are_as_even_as_the_page_says(
     algorithm: str, virtual_nodes: str, first_name: str, figures: str
 ) -> None:
     names = [first_name.replace("0", str(number)) for number in range(max(SIZES))]
@@ -35,8 +37,31 @@ def test_shares_are_as_even_as_the_guide_says(
 
 
 def test_names_that_end_with_a_digit_share_points() -> None:
-    assert set(points("worker-1", 128)) & set(points("worker-11", 128))
+    assert points("worker-1", 128)[10] == points("worker-11", 128)[0]
     assert not set(points("worker-1-", 1024)) & set(points("worker-11-", 1024))
+
+
+def position(key: str) -> int:
+    """Return a key's position by the page's formula."""
+    return int.from_bytes(md5(key.encode()).digest(), "big")
+
+
+def test_formulas_for_partitions_agree_with_the_client() -> None:
+    keys = [f"üser:{number}" for number in range(200)]
+    names = sorted(["acme", "globex", "initech"], key=position)
+    assert f"partition {position('user:42') * 1024 >> 128} of 1,024" in PAGE
+    with MemoryCluster() as cluster, cluster.client() as client:
+        numbered = client.ring("numbered")
+        numbered.configure(partitions=1000)
+        named = client.ring("named")
+        named.configure(partitions=names)
+        for member in "abc":
+            named.join(member)
+        owner_of = {each["partitions"][0]: member for member, each in named.members().items()}
+        for key in keys + names:
+            assert numbered.partition(key) == position(key) * 1000 >> 128
+            name = next((name for name in names if position(name) >= position(key)), names[0])
+            assert named.get(key) == owner_of[name]
 
 
 def test_placement_of_uhashring_can_be_kept() -> None:
