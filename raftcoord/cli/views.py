@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import click
 
+from raftcoord.cli import partitions
 from raftcoord.cli.common import (
     AS_JSON,
     echo,
@@ -101,10 +102,12 @@ def list_rings(client: Client, prefix: str, as_json: bool) -> None:
         "version": getter("version"),
         "hash": getter("hash"),
         "members": getter("member_count"),
-        "virtual nodes": getter("virtual_nodes"),
+        "virtual nodes": lambda record: record["virtual_nodes"] or None,
         "replicas": getter("replicas"),
         "handoff": getter("handoff"),
     }
+    if any("partitions" in record for record in records):
+        columns["partitions"] = lambda record: len(partitions.ids_of(record)) or None
     show(records, as_json, columns)
 
 
@@ -113,10 +116,22 @@ def list_rings(client: Client, prefix: str, as_json: bool) -> None:
 @AS_JSON
 @with_client
 def members(client: Client, name: str, as_json: bool) -> None:
-    """List the members of a ring."""
-    found = get(client, f"/v1/rings/{quote(name, safe='')}")["members"]
+    """List the members of a ring, with their partitions if it has any.
+
+    A second table has the partitions that are moving: they wait until their previous owner has
+    stopped serving them. The tables shorten long lists. With --json, each member has all its
+    `partitions`, and in `moving` all that move from it or to it.
+    """
+    target = f"/v1/rings/{quote(name, safe='')}"
+    found = get(client, target)
     fields = ("id", "weight", "state", "zone", "address", "session")
-    show(found, as_json, {field: getter(field) for field in fields})
+    columns = {field: getter(field) for field in fields}
+    if "partitions" in found:
+        shares = get(client, f"{target}/shares") if found["handoff"] else None
+        moving = getter("moving", "partitions")(shares) or []
+        partitions.show_members(found["members"], moving, as_json, columns)
+    else:
+        show(found["members"], as_json, columns)
 
 
 @ring.command("get")
@@ -128,7 +143,10 @@ def members(client: Client, name: str, as_json: bool) -> None:
 @AS_JSON
 @with_client
 def lookup(client: Client, name: str, key: str, count: int | None, as_json: bool) -> None:
-    """Show the members responsible for a key, primary first."""
+    """Show the members responsible for a key, primary first.
+
+    A partition's name is a key of that partition, but its number is not: see `ring members`.
+    """
     more = "" if count is None else f"&n={count}"
     target = f"/v1/rings/{quote(name, safe='')}/lookup?key={quote(key, safe='')}{more}"
     columns = {"members": getter("members"), "version": getter("version"), "state": getter("state")}
@@ -142,7 +160,10 @@ def lookup(client: Client, name: str, key: str, count: int | None, as_json: bool
 @AS_JSON
 @with_client
 def plan(client: Client, name: str, before: int, after: int | None, as_json: bool) -> None:
-    """Show the ranges that move between versions BEFORE and AFTER (default: current)."""
+    """Show the ranges that move between versions BEFORE and AFTER (default: current).
+
+    If the ring has partitions, each range lists those in it.
+    """
     target = f"/v1/rings/{quote(name, safe='')}/plan?from={before}&limit=1000"
     found = get(client, target if after is None else f"{target}&to={after}")
     while found["next"] is not None:  # `to` keeps all pages in one version if the ring changes
@@ -151,6 +172,10 @@ def plan(client: Client, name: str, before: int, after: int | None, as_json: boo
         found["next"] = page["next"]
     columns = {field: getter(field) for field in ("from", "to", "first", "last")}
     columns["share"] = lambda moved: f"{moved['share']:.3%}"
+    later = get(client, f"/v1/rings/{quote(name, safe='')}?version={found['to']}")
+    if ids := partitions.ids_of(later):
+        partitions.add_to_ranges(found["ranges"], ids)
+        columns["partitions"] = lambda moved: partitions.abridged(moved["partitions"])
     show(found if as_json else found["ranges"], as_json, columns)
 
 
