@@ -13,7 +13,7 @@ from playwright.sync_api import Page, expect
 from raftcoord.commands import AcquireLock, Envelope, encode
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
-from tests.console.helpers import Caller, Open, visit
+from tests.console.helpers import HOSTILE, Caller, Open, check_layout, visit
 
 OWNER = "worker-7.prod.example.internal/c2e93cdda94b5079/15"
 AWKWARD = "a/50%25 #1?x=y&z+ 订单"
@@ -269,3 +269,48 @@ def test_ring_shows_who_owes_a_handoff_until_it_is_acknowledged(
     api("DELETE", "rings", ring, "members", OWNER)
     owed.get_by_role("link").click()
     expect(page.get_by_role("row", name="Owes handoff")).to_contain_text(ring)
+
+
+def test_ring_counts_partitions_and_shows_those_that_move(
+    window: Open, cluster: MemoryCluster, api: Caller
+) -> None:
+    ring, names = "tenants", [HOSTILE, "x" * 250]
+    api("PUT", "rings", ring, body={"partitions": names, "handoff": True})
+    for member in ("old", "new", "spare"):
+        api("PUT", "rings", ring, "members", member, body={"session": new_session(api)})
+    shown = {name: name.replace("\u202e", "\\u202e") for name in names}
+    (moving,) = api("GET", "rings", ring, "shares")["moving"]["partitions"]
+    (kept,) = shown.keys() - {moving["id"]}
+    page = visit(window(), cluster, "rings")
+    expect(page.get_by_role("row", name=ring)).to_contain_text("1 partition")
+    page.get_by_role("link", name=ring).click()
+    moves = page.get_by_role("table", name="Moving partitions").get_by_role("cell")
+    expect(moves).to_have_text([shown[moving["id"]], "old", "new"])
+    members = page.get_by_role("table", name="Members")
+    expect(members.locator("td.main")).to_have_text(["new", "old", "spare"])
+    expect(members.locator("[data-label=Count]")).to_have_text(["1", "1", "0"])
+    listed = [shown[moving["id"]], shown[kept], ""]
+    expect(members.locator("[data-label=Partitions]")).to_have_text(listed)
+    drawn = ["new: 50%", "old: 50%", "spare: 0%"]
+    expect(page.locator(".circle .share title")).to_have_text(drawn)
+    expect(page.locator("main")).not_to_contain_text(re.compile("Share|of the keys|Virtual"))
+    check_layout(page)
+    api("PUT", "rings", ring, body={"partitions": [*names, "z"], "handoff": True})
+    caption = page.locator("figcaption")
+    expect(caption).to_contain_text("The list of partitions changed; 0 partitions moved.")
+
+
+def test_member_with_many_partitions_is_expanded_and_drained(
+    window: Open, cluster: MemoryCluster, api: Caller
+) -> None:
+    api("PUT", "rings", "slices", body={"partitions": 20})
+    api("PUT", "rings", "slices", "members", "a", body={"zone": "z"})
+    page = visit(window(), cluster, "rings/slices")
+    listed = page.locator("[data-label=Partitions] .name")
+    expect(listed).to_have_text([str(number) for number in range(8)])
+    page.get_by_role("button", name="Show all 20: a").click()
+    expect(listed).to_have_count(20)
+    confirm(page, "Drain", "a")
+    expect(page.locator("figcaption")).to_have_text("a is draining; 20 partitions moved.")
+    drained = {"id": "a", "weight": 1.0, "state": "draining", "zone": "z", "partitions": []}
+    assert api("GET", "rings", "slices")["members"] == [drained]

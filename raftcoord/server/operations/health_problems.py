@@ -114,8 +114,9 @@ PROBLEMS: Final = {
     # Rings. Ending the session of a process that still serves the keys would give them two owners.
     "handoff-overdue": (
         "member {member} (session {session}) of ring {ring} has owed a handoff for {seconds}, and"
-        " the keys that it lost have no owner: repair or stop its process; end its session only"
-        " after the process has stopped"
+        " the keys that it lost have no owner: repair or stop its process; if a partition's task"
+        " does not stop, the log of that process names it; end its session only after the process"
+        " has stopped"
     ),
     "more-handoffs-overdue": "further ring members with an overdue handoff: {count}",
     # Transactions.

@@ -1,4 +1,4 @@
-// Pending handoffs of a ring: the members that owe one, and the ranges without an owner meanwhile.
+// Pending handoffs of a ring: the members that owe one, and what has no owner meanwhile.
 
 import { h } from "../dom.js";
 import { age, full, quiet, sessionLink, short } from "../parts/cells.js";
@@ -7,6 +7,7 @@ import { table } from "../parts/table.js";
 import { percent, t } from "../texts.js";
 
 const RANGES = 5;
+const PARTITIONS = 10;
 /** Leading digits of a position that tell the ranges of a ring apart; it has up to 32. */
 const DIGITS = 8;
 
@@ -29,20 +30,51 @@ const RANGE_COLUMNS = [
   },
 ];
 
+const PARTITION_COLUMNS = [
+  { name: "partition", kind: "main", cell: ({ id }) => full(String(id)) },
+  { name: "owed-by", kind: "text", cell: ({ from }) => full(from) },
+  { name: "next-owner", kind: "text", cell: ({ to }) => (to ? full(to) : quiet(t("nobody"))) },
+];
+
 function positions({ first, last }) {
   const text = `${first.slice(0, DIGITS)}–${last.slice(0, DIGITS)}`;
   return h("code", { title: `${first}–${last}` }, text);
 }
 
 /** Render the field `moving` of a ring's shares. */
-export function handoff({ share, owed, count, ranges }, read) {
+export function handoff(moving, read) {
+  return moving.partitions ? ofPartitions(moving, read) : ofRanges(moving, read);
+}
+
+function owing(columns, owed, read) {
   const id = ({ member, session }) => `${session} ${member}`;
+  return table(t("pending-handoffs"), columns, owed, { id, read, most: RANGES });
+}
+
+function ofPartitions({ owed, partitions }, read) {
+  const columns = OWED_COLUMNS.filter(({ name }) => name !== "share");
+  const options = { id: ({ id }) => id, most: PARTITIONS };
+  return [
+    section(
+      "pending-handoffs",
+      h("p", { class: "note warn" }, t("moving-text")),
+      owing(columns, owed, read),
+    ),
+    partitions.length > 0 &&
+      section(
+        "moving-partitions",
+        table(t("moving-partitions"), PARTITION_COLUMNS, partitions, options),
+      ),
+  ];
+}
+
+function ofRanges({ share, owed, count, ranges }, read) {
   const options = { id: ({ first }) => first, lines: true, most: RANGES };
   return [
     section(
       "pending-handoffs",
       count > 0 && h("p", { class: "note warn" }, t("handoff-text", { share: percent(share) })),
-      table(t("pending-handoffs"), OWED_COLUMNS, owed, { id, read, most: RANGES }),
+      owing(OWED_COLUMNS, owed, read),
     ),
     count > 0 &&
       section(

@@ -1,4 +1,4 @@
-// Rings: each member's share, the effect of the last change, and pending handoffs.
+// Rings: each member's share or partitions, the effect of the last change, and pending handoffs.
 
 import { h } from "../dom.js";
 import { Refused, ask, look, path } from "../node.js";
@@ -11,6 +11,7 @@ import { redraw } from "../state.js";
 import { number, percent, say, t } from "../texts.js";
 import { circle, hue, movedShare } from "./circle.js";
 import { handoff } from "./handoff.js";
+import { asShares, countOf, listOf, movedCount } from "./partitions.js";
 
 /** Rings per page; each costs a request for its shares. */
 const SIZE = 20;
@@ -53,6 +54,10 @@ export const list = new List("rings", {
 });
 
 function unowned({ members, moving }) {
+  if (members.length && moving?.partitions) {
+    const n = moving.partitions.length;
+    return n ? badge(t("n-partitions", { n }), "warn") : quiet("–");
+  }
   const share = members.length ? moving?.share : 1;
   return share ? badge(percent(share), "warn") : quiet("–");
 }
@@ -67,9 +72,7 @@ export const detail = new Detail("rings", {
   body: (found, read) => [
     facts({
       "key-version": String(found.ring.version),
-      "hash": found.ring.hash,
-      "virtual-nodes": number(found.ring.virtual_nodes),
-      "replicas": number(found.ring.replicas),
+      ...placement(found.ring),
       "handoff": t(found.ring.handoff ? "on" : "off"),
     }),
     !found.now.members.length && h("p", { class: "note warn" }, t("no-active-member")),
@@ -77,6 +80,16 @@ export const detail = new Detail("rings", {
     section("members", h("div", { class: "ring" }, drawing(found), members(found))),
   ],
 });
+
+/** Return the settings that decide the owners of keys. */
+function placement(ring) {
+  if (ring.partitions) return { partitions: number(countOf(ring)) };
+  return {
+    "hash": ring.hash,
+    "virtual-nodes": number(ring.virtual_nodes),
+    "replicas": number(ring.replicas),
+  };
+}
 
 /** Fetch a ring and its shares as {ring, now}, and its previous version as {past, before}. */
 async function fetchRing(name) {
@@ -96,14 +109,19 @@ async function fetchRing(name) {
 }
 
 function drawing({ ring, now, past, before }) {
+  const drawn = ring.partitions ? asShares(ring, past, now.moving) : { now, before };
+  const moved = () =>
+    ring.partitions
+      ? t("n-partitions", { n: movedCount(ring, past) })
+      : t("share-of-keys", { share: percent(movedShare(drawn)) });
   return h(
     "figure",
     { class: "card" },
-    circle({ name: ring.name, now, before }, colours, pointed),
+    circle({ name: ring.name, ...drawn }, colours, pointed),
     h(
       "figcaption",
       { class: "change" },
-      before && past ? change(past, ring, movedShare({ now, before })) : t("first-version"),
+      before && past ? change(past, ring, moved()) : t("first-version"),
       now.moving && h("p", null, t("gaps-drawn")),
     ),
   );
@@ -111,21 +129,23 @@ function drawing({ ring, now, past, before }) {
 
 function members({ ring, now }) {
   const shares = new Map(now.members.map(({ id, share }) => [id, share]));
-  const shareOf = ({ id }) => shares.get(id) ?? 0;
+  const amountOf = ({ id, partitions }) => partitions?.length ?? shares.get(id) ?? 0;
+  const format = ring.partitions ? number : percent;
   const hasSessions = ring.members.some(({ session }) => session);
   const columns = [
     { name: "member", kind: "main", cell: describe },
     {
-      name: "share",
+      name: ring.partitions ? "partition-count" : "share",
       kind: "number",
       cell: (one) =>
-        one.state === "draining" ? badge(t("draining"), "idle") : percent(shareOf(one)),
+        one.state === "draining" ? badge(t("draining"), "idle") : format(amountOf(one)),
     },
+    ring.partitions && { name: "partitions", kind: "text", cell: listOf },
     { name: "weight", kind: "number", cell: ({ weight }) => number(weight, 3) },
     hasSessions && { name: "session", kind: "number", cell: ({ session }) => sessionLink(session) },
     { name: "actions", kind: "acts", cell: (one) => toggleDrain(ring, one) },
   ].filter(Boolean);
-  const sorted = [...ring.members].sort((one, other) => shareOf(other) - shareOf(one));
+  const sorted = [...ring.members].sort((one, other) => amountOf(other) - amountOf(one));
   return table(t("members"), columns, sorted, { id: ({ id }) => id, most: MEMBERS });
 }
 
@@ -145,7 +165,8 @@ function describe({ id, address, zone, meta }) {
   );
 }
 
-function toggleDrain(ring, { id, ...member }) {
+/** Render a member's button. Its PUT resets omitted fields, and rejects `id` and `partitions`. */
+function toggleDrain(ring, { id, partitions, ...member }) {
   const [what, state] =
     member.state === "draining" ? ["activate", "active"] : ["drain", "draining"];
   return action(t(what), id, whyNot("write", "rings", ring.name), () => ({
@@ -161,7 +182,7 @@ function toggleDrain(ring, { id, ...member }) {
   }));
 }
 
-/** Describe the last change by comparing the member lists. */
+/** Describe the last change by comparing the member lists. `moved` says how much it moved. */
 function change(past, ring, moved) {
   const before = new Map(past.members.map((member) => [member.id, member]));
   const now = new Map(ring.members.map((member) => [member.id, member]));
@@ -175,9 +196,7 @@ function change(past, ring, moved) {
       .filter(({ id, weight }) => before.has(id) && before.get(id).weight !== weight)
       .map(({ id }) => ["weighed", id]),
   ].flat();
-  const [what, member] = found[0] ?? ["changed", null];
-  return say(`change.${what}`, {
-    member: full(member ?? ""),
-    share: percent(moved),
-  });
+  const hasSamePartitions = JSON.stringify(past.partitions) === JSON.stringify(ring.partitions);
+  const [what, member] = found[0] ?? [hasSamePartitions ? "changed" : "partitions", null];
+  return say(`change.${what}`, { member: full(member ?? ""), moved });
 }
