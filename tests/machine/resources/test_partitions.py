@@ -202,6 +202,12 @@ def test_number_and_kind_change_only_without_members(before, after):
     assert finish(plan.ranges).length == 1 << 128
 
 
+@pytest.mark.parametrize(("partitions", "level"), [(None, 2), (8, 8), ((), 8), (TENANTS, 8)])
+def test_only_partitions_need_level_8(partitions, level):
+    command = c.PutRing("r", handoff=True, partitions=partitions)
+    assert c.LEVELS.since(command, c.LEVELS.version(command, 7)) == level
+
+
 @each_kind
 def test_restore_deals_to_the_members_without_a_session(partitions):
     ring = Ring(partitions, members=2)

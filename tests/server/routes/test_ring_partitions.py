@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.server.harness import in_loop, raise_level, served
+from tests.server.harness import in_loop, served
 from tests.server.routes.ring_watches_helpers import RING, watching
 
 NAMES = ["acme", "globex", "initech", "ünï"]
@@ -62,17 +62,6 @@ async def test_invalid_partitions_are_named(partitions, message) -> None:
         assert (response.status, response.json()["type"]) == (400, "malformed")
         assert message in response.json()["detail"]
         assert (await server.get(RING)).status == 404
-
-
-@in_loop
-async def test_partitions_wait_for_level_8() -> None:
-    async with served(level=7) as server:
-        response = await server.put(RING, {"partitions": 8})
-        assert "level 8" in response.json()["detail"]
-        assert (await server.get(RING)).status == 404
-        assert (await server.put(RING, {"handoff": True})).status == 200
-        raise_level(server)
-        assert (await server.put(RING, {"partitions": 8})).status == 200
 
 
 @in_loop
