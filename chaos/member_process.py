@@ -4,7 +4,8 @@ The workload `members` starts and ends such processes. Each reads a `Plan` as JS
 line of stdin, joins the ring at the second line, and ends in the way that the third names. It
 records in the history:
 
-- `native.own`: from `on_assigned` to the end of `on_revoked`, or the time in a `serving` block;
+- `native.own`: from `on_assigned` to the end of `on_revoked`, or the time in a `serving` block or
+  in the task of a partition, which belongs to a second ring;
 - `native.claim`: a moment at which the library reported a key or lock as held.
 
 It also runs with the client of a released build, so it checks for newer methods before using them.
@@ -22,7 +23,7 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from random import Random
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 from msgspec import Struct
@@ -30,14 +31,18 @@ from msgspec import Struct
 from chaos.exit_status import BUG
 from chaos.history import FORMAT, Header, Invoke, Result, Writer
 from cluster.harness.connect import ConnectOptions
-from raftcoord.client import Client, Member, RaftcoordError, Range
+from raftcoord.client import Client, Member, RaftcoordError, Range, Ring
 from raftcoord.hashring import position
+
+if TYPE_CHECKING:
+    from raftcoord.client import Partition
 
 TTL: Final = 3.0
 KEYS: Final = tuple(f"key-{number}" for number in range(12))
+PARTITIONS: Final = tuple(f"tenant-{number}" for number in range(7))
 VIRTUAL_NODES: Final = 8
 LONGEST_FLUSH: Final = 0.8
-"""Seconds that `on_revoked` may take."""
+"""Seconds that `on_revoked`, or the end of a partition's task, may take."""
 LONGEST_WORK: Final = 0.3
 """Seconds that a `serving` block may take."""
 
@@ -52,6 +57,7 @@ class Plan(Struct, frozen=True):
         process: unique name of the process.
         member: name in the ring, which its predecessor and its successor also use.
         ring: name of the ring; also the prefix of the locks.
+        dealt_ring: name of the ring with partitions.
         urls: addresses of the nodes.
         history: path of the history file.
     """
@@ -59,6 +65,7 @@ class Plan(Struct, frozen=True):
     process: str
     member: str
     ring: str
+    dealt_ring: str
     urls: list[str]
     connect: ConnectOptions
     history: str
@@ -80,6 +87,7 @@ class Worker:
             plan.urls, ca=connect.ca or None, credential=connect.credential or None
         )
         self._ring = self._client.ring(plan.ring)
+        self._dealt_ring = self._client.ring(plan.dealt_ring)
 
     def join(self) -> Member:
         """Join the ring and start working. Raises RaftcoordError."""
@@ -88,6 +96,8 @@ class Worker:
         # A lock keeps the session alive after the membership has ended.
         self._own_lock = self._client.lock(f"{self._plan.ring}/{self._plan.process}", ttl=TTL)
         self._own_lock.acquire()
+        if hasattr(Ring, "partition"):
+            self._join_dealt_ring()
         member = self._ring.join(
             self._plan.member,
             ttl=TTL,
@@ -98,6 +108,13 @@ class Worker:
         threading.Thread(target=self._serve, args=(member,), daemon=True).start()
         threading.Thread(target=self._take_turns, daemon=True).start()
         return member
+
+    def _join_dealt_ring(self) -> None:
+        """Join the ring with partitions. This member ends with the client or the process."""
+        plan, ring = self._plan, self._dealt_ring
+        ring.configure(handoff=True, partitions=list(PARTITIONS))
+        ring.members()
+        ring.join(plan.member, ttl=TTL, meta={"process": plan.process}, run=self._work)
 
     def end(self, member: Member, ending: Ending) -> None:
         """Give up the keys. Raises RaftcoordError, and TimeoutError if a drain does not finish."""
@@ -112,11 +129,23 @@ class Worker:
         if ending != "exit":
             self._client.close()
 
-    def _assigned(self, ranges: Iterable[Range]) -> None:
+    def _session_in(self, ring: Ring) -> int | None:
+        """Return the session of this process's member, or None if the ring does not show it."""
         with suppress(RaftcoordError):
-            entry = self._ring.members().get(self._plan.member)
+            entry = ring.members().get(self._plan.member)
             if entry and entry.get("meta") == {"process": self._plan.process}:
-                self._session = entry["session"]
+                return entry["session"]
+        return None
+
+    def _work(self, partition: Partition) -> None:
+        session = self._session_in(self._dealt_ring)
+        task = self._begin("native.own", str(partition.id), partition.token, session=session)
+        partition.revoked.wait()
+        time.sleep(self._random.choice((0, self._random.uniform(0, LONGEST_FLUSH))))
+        self._end(task)
+
+    def _assigned(self, ranges: Iterable[Range]) -> None:
+        self._session = self._session_in(self._ring) or self._session
         for key, token in _keys_in(ranges):
             self._owned[key] = self._begin("native.own", key, token, session=self._session)
 

@@ -34,7 +34,7 @@ from chaos.checkers.recovery import Recovery, Window, windows
 from chaos.checkers.resources import keys, leases, sessions, watches
 from chaos.checkers.resources.locks import elections, library, queues, sharing
 from chaos.checkers.resources.locks.model import locks
-from chaos.checkers.resources.rings import handoff, members
+from chaos.checkers.resources.rings import handoff, members, partitions
 from chaos.checkers.resources.rings.model import rings
 from chaos.checkers.resources.transactions import guards
 from chaos.checkers.resources.transactions.model import transactions
@@ -47,6 +47,7 @@ CHECKERS: dict[str, Checker] = {
     "sessions": sessions.check,
     "rings": linearizable(rings),
     "handoff": handoff.check,
+    "partitions": partitions.check,
     "transactions": linearizable(transactions),
     "simple transactions": linearizable(simple_transactions),
     "guards": guards.check,

@@ -14,6 +14,8 @@ MIXED = "mixed"
 CLIENT = "client"
 """Name of the profile that runs `programs`. Each seed draws some of them, and its faults."""
 SAGAS = "chaos.workloads.sagas:Sagas"
+PARTITIONS = "partitions"
+"""Name of the workload for rings with partitions, and of its profile."""
 SLOWEST_SYNC = 0.001
 ELECTION_TIMEOUT, HEARTBEAT = 0.5, 0.1
 """Seconds of these settings in the named profiles."""
@@ -117,6 +119,7 @@ PROFILES = {
     "keys": Profile(
         "keys", load=60.0, http_every=3, workloads=("keys",), extra_faults={"low_budget": 8}
     ),
+    PARTITIONS: Profile(PARTITIONS, workloads=(PARTITIONS,), extra_faults={"low_budget": 8}),
     "access": Profile(
         "access",
         workloads=(

@@ -9,7 +9,7 @@ from contextlib import nullcontext
 
 from chaos.checkers import check_history
 from chaos.simulation.cluster.recovery import settle
-from chaos.simulation.cluster.restore import FORMER, restore, take_backup
+from chaos.simulation.cluster.restore import former_profile, restore, take_backup
 from chaos.simulation.cluster.world import World
 from chaos.simulation.idle_period import check_idle_leases
 from chaos.simulation.judges import all_judges
@@ -18,7 +18,7 @@ from chaos.simulation.observer import Observer, TraceHash
 from chaos.simulation.outcome import Failure, Outcome, Step
 from chaos.simulation.overload.leader import scaled_limits
 from chaos.simulation.overload.run import play_overload
-from chaos.simulation.profiles import ClientMode, Profile, replace
+from chaos.simulation.profiles import ClientMode, Profile
 from chaos.simulation.programs.run import ProgramRun
 from chaos.simulation.runtime.determinism import deterministic, gc_paused
 from chaos.simulation.schedule import Nemesis, draw
@@ -73,7 +73,7 @@ def _simulate(
     )
     world = World(seed, profile=profile, observers=observers, way=way)
     if profile.start == "restore":
-        restore(world, take_backup(seed, replace(FORMER, old=profile.old)))
+        restore(world, take_backup(seed, former_profile(profile)))
     limits = scaled_limits() if profile.crowd else nullcontext()
     with deterministic(world.loop.time, seed), world.sizes.in_force(), limits:
         world.begin()

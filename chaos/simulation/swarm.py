@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from chaos.simulation.profiles import (
     MIXED,
+    PARTITIONS,
     PROFILES,
     SAGAS,
     Beginning,
@@ -27,6 +28,7 @@ from chaos.workloads import WORKLOADS
 SECONDS = 8.0
 LOAD = 20.0
 """Virtual seconds under faults, and operations in each. They determine the cost of a seed."""
+MAX_WORKLOADS = 3
 SLOW_SYNC = (0.005, 0.05)
 """Seconds per disk job with which most faults meet commands in flight."""
 _SMALL_SIZES = (
@@ -50,6 +52,7 @@ class Theme(Struct, frozen=True):
         workloads: every run has one of these.
         faults: every run has two of these.
         starts: the cluster begins in one of these ways.
+        partitions: share of the runs with room for another workload that add `partitions`.
     """
 
     base: str
@@ -57,26 +60,27 @@ class Theme(Struct, frozen=True):
     workloads: tuple[str, ...] = ()
     faults: tuple[str, ...] = ()
     starts: tuple[Beginning, ...] = ("init", "init", "init", "init", "auto", "restore")
+    partitions: float = 0.0
 
 
 _RIGHTS, _TEAMS = "chaos.workloads.rights:Rights", "chaos.workloads.teams:Teams"
 _WAITING = ("locks", "locks", "sharing", "elections", "leaving")
 _REMOVALS = ("remove_member", "remove_leader", "replace_member")
 THEMES = (
-    Theme("three", 7),
+    Theme("three", 7, partitions=0.25),
     Theme("three", 3, _WAITING),
     Theme("three", 2, (*_WAITING, "keyed", "keyed"), ("stop", "stop_leader", "rolling_restart")),
     Theme("three", 1, _WAITING, ("snapshot_for_entries", "back_up")),
     Theme("three", 1, faults=("kill", "power_cut", "power_cut_of_all"), starts=("auto",)),
-    Theme("five", 1),
+    Theme("five", 1, partitions=0.25),
     Theme("five", 1, faults=("add_member", *_REMOVALS)),
     Theme("five", 1, faults=("add_member", "changes_at_once", "changes_at_first")),
-    Theme("upgrade", 2, ("chaos.workloads.upgrades:Upgrades",)),
+    Theme("upgrade", 2, ("chaos.workloads.upgrades:Upgrades",), partitions=0.4),
     Theme("upgrade", 1, (SAGAS, "keyed", "keys")),
     Theme("keys", 2),
     Theme("sagas", 1),
-    Theme("budget", 1),
-    Theme("shares", 1, (_RIGHTS,)),
+    Theme("budget", 1, partitions=0.5),
+    Theme("shares", 1, (_RIGHTS,), partitions=0.5),
     Theme("access", 1, (_RIGHTS, _TEAMS)),
 )
 
@@ -87,6 +91,8 @@ def swarm_profile(seed: int) -> Profile:
     (theme,) = rng.choices(THEMES, [theme.share for theme in THEMES])
     base = PROFILES[theme.base]
     workloads, faults, sizes = _workloads(rng, theme), _faults(rng, theme), _sizes(rng)
+    if len(workloads) < MAX_WORKLOADS and Random(f"{seed}/partitions").random() < theme.partitions:
+        workloads += (PARTITIONS,)
     ways: tuple[ClientMode, ...] = ("http", "stream", *(() if base.auth else ("direct",) * 6))
     pause = rng.choice((0.3, 0.5, 1.0))
     if rng.random() < 0.4:  # this fault harms no node, so it can come on top of the others

@@ -4,10 +4,11 @@
 the workloads for one subject each.
 
 In `members`, each client keeps one member of a handoff ring running, as a separate process with a
-real `Client`. The process serves keys and takes locks until it is drained, closed, terminated or
-killed, sometimes after a pause. Its successor joins under the same name before, during or after
-that. The workload starts about one process per second, so it is not a default one. To test another
-build's client, set `RAFTCOORD_CLIENT_BUILD` to a folder that contains its `raftcoord` package.
+real `Client`. The process serves keys, takes locks and runs the tasks of a second ring's
+partitions, until it is drained, closed, terminated or killed, sometimes after a pause. Its
+successor joins under the same name before, during or after that. The workload starts about one
+process per second, so it is not a default one. To test another build's client, set
+`RAFTCOORD_CLIENT_BUILD` to a folder that contains its `raftcoord` package.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from chaos.workloads.library import Library
 from chaos.workloads.locks import Disconnects, Locks, Probe
 from chaos.workloads.members import Deployments
 from chaos.workloads.native import Native
+from chaos.workloads.partitions import Partitions
 from chaos.workloads.rings import Handoff, RecreatedRings, Rings
 from chaos.workloads.sessions import Sessions
 from chaos.workloads.sharing import Sharing
@@ -56,6 +58,7 @@ DEFAULT_WORKLOADS = (
     Native.name,
     Keys.name,
     Etcd.name,
+    Partitions.name,
 )
 """Workloads that run against real nodes. The others need the simulation's callback receivers or its
 short-lived watches.
@@ -66,7 +69,7 @@ _REAL_ONLY: dict[str, type[Workload]] = {kind.name: kind for kind in (Deployment
 
 def workload(name: str) -> type[Workload]:
     """Look up a workload by name or as `package.module:Class`. Raises ValueError if invalid."""
-    named = WORKLOADS | {Keys.name: Keys} | _REAL_ONLY
+    named = WORKLOADS | {Keys.name: Keys, Partitions.name: Partitions} | _REAL_ONLY
     if name in named:
         return named[name]
     module, _, attribute = name.partition(":")

@@ -15,6 +15,7 @@ import msgspec
 
 from chaos import member_process
 from chaos.checkers.common.responses import NATIVE
+from chaos.checkers.resources.rings.partitions import DEALT
 from chaos.history import Invoke
 from chaos.member_process import TTL, Ending, Plan
 from chaos.workloads.driver.agent import Agent
@@ -24,6 +25,7 @@ from cluster.environment import ROOT
 from raftcoord.local.processes import describe_end, signalled_with_parent
 
 RING: Final = NATIVE + "members"
+DEALT_RING: Final = NATIVE + DEALT + "members"
 CLIENT_BUILD: Final = "RAFTCOORD_CLIENT_BUILD"
 """Variable that names a folder with the `raftcoord` package for the member processes."""
 SIGNALS: Final = {"terminate": signal.SIGTERM, "kill": signal.SIGKILL}
@@ -80,7 +82,7 @@ class Deployments(Workload):
     """One ring member for each agent, whose process is replaced again and again.
 
     The successor joins under the same name before, during or after the end of its predecessor.
-    Meanwhile the agent reads the ring, the member's ranges and the leases of its processes.
+    Meanwhile the agent reads both rings, the member's ranges and the leases of its processes.
     """
 
     name = "members"
@@ -97,6 +99,7 @@ class Deployments(Workload):
         """The member as the ring last showed it."""
         self._moving: list[int] = []
         """Tokens of the member's ranges that last waited for a handoff."""
+        self._dealt_version = 0
 
     async def step(self) -> None:
         """Let the running process work, then replace it."""
@@ -141,13 +144,14 @@ class Deployments(Workload):
     def _start(self) -> MemberProcess:
         agent = self.agent
         plan = Plan(
-            f"{agent.name}.p{next(self._numbers)}",
-            self._member,
-            agent.name_prefix + RING,
-            agent.urls,
-            agent.connect,
-            str(agent.history),
-            agent.random.getrandbits(32),
+            process=f"{agent.name}.p{next(self._numbers)}",
+            member=self._member,
+            ring=agent.name_prefix + RING,
+            dealt_ring=agent.name_prefix + DEALT_RING,
+            urls=agent.urls,
+            connect=agent.connect,
+            history=str(agent.history),
+            seed=agent.random.getrandbits(32),
         )
         return MemberProcess(plan)
 
@@ -195,6 +199,18 @@ class Deployments(Workload):
             if ranges.ok:
                 found = ranges.answer["ranges"]
                 self._moving = [each["token"] for each in found if not each["settled"]]
+        await self._read_partitions()
         for session in sorted(self._sessions):
             if (await agent.ask("native.session", id=session)).status == 404:
                 self._sessions.remove(session)
+
+    async def _read_partitions(self) -> None:
+        """Read the ring with partitions, and the version before if no read has seen it."""
+        ring = await self.agent.ask("native.ring", ring=DEALT_RING)
+        if not ring.ok:
+            return
+        members, version = ring.answer["members"], ring.answer["version"]
+        self._sessions |= {each["session"] for each in members if each["id"] == self._member}
+        if version > self._dealt_version + 1:
+            await self.agent.ask("native.ring", ring=DEALT_RING, version=version - 1)
+        self._dealt_version = version

@@ -4,13 +4,22 @@ from __future__ import annotations
 
 from chaos.simulation.cluster.participants import SimSender
 from chaos.simulation.cluster.world import World
-from chaos.simulation.profiles import Profile
+from chaos.simulation.profiles import PARTITIONS, Profile, replace
 from chaos.simulation.runtime.determinism import deterministic
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.machine.successor import Successor, without_history
 
 FORMER = Profile("former", seconds=2.0, clients=3, workloads=("locks", "sessions"))
 """A cluster whose state a restore drops, so that the reference models can begin empty."""
+
+
+def former_profile(profile: Profile) -> Profile:
+    """Return the profile of the cluster whose backup a run restores.
+
+    Rings with partitions are inherited: the restore deals out those of the members with a session.
+    """
+    workloads = (PARTITIONS,) if PARTITIONS in profile.workloads else FORMER.workloads
+    return replace(FORMER, old=profile.old, workloads=workloads)
 
 
 def take_backup(seed: int, profile: Profile) -> list[bytes]:

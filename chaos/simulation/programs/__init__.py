@@ -7,7 +7,7 @@ after its retries, failovers, renewals and clean-ups.
 - `run`: the phases of a run; start reading here.
 - `user`: a process with one client.
 - `program`: the base class, which judges each call's exception and duration.
-- `locks`, `keys`, `rings`, `transactions`: the programs, each with the checks of its objects.
+- `locks`, `keys`, `rings`, `partitions`, `transactions`: the programs, each with its checks.
 - `holdings`: the judge of the programs' grants and waits.
 - `committed`: the cluster's committed state, with which the judges compare.
 - `reach`: since when a client has been able to reach a working majority.

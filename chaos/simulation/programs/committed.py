@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from chaos.simulation.observer import AppliedEntry, Observer
 from raftcoord.commands.locks import ELECTION_PREFIX
+from raftcoord.hashring.partitions import PartitionId, partition_ids
 
 if TYPE_CHECKING:
     from raftcoord.machine.locks.grants import Grant
@@ -25,6 +26,8 @@ class Committed(Observer):
         lock_tokens: the token of each grant of a lock so far, with its time.
         keys: key → JSON value.
         members: ring member → session.
+        partitions: ring → its partitions, if it has any.
+        sessions: the ids of the sessions that have not ended.
         decisions: transaction → decision, or None while it is open.
         unfinished: the keys of the sagas that still need a step or an undo.
         listeners: called after each entry.
@@ -37,6 +40,8 @@ class Committed(Observer):
         self.lock_tokens: list[tuple[float, int]] = []
         self.keys: dict[str, object] = {}
         self.members: dict[str, int | None] = {}
+        self.partitions: dict[str, Sequence[PartitionId]] = {}
+        self.sessions: set[int] = set()
         self.decisions: dict[int, str | None] = {}
         self.unfinished: set[str] = set()
         self.listeners: list[Callable[[], None]] = []
@@ -59,6 +64,9 @@ class Committed(Observer):
         self.waiters = list(machine.locks.queues.waiters.rows.values())
         self.keys = {key.decode(): msgspec.json.decode(entry.value) for key, entry in rows}
         self.members = {name: it.session for (_, name), it in machine.rings.members.items()}
+        layouts = machine.rings.layouts.current.items()
+        self.partitions = {ring: partition_ids(it.partitions) for ring, it in layouts}
+        self.sessions = set(machine.sessions.table.rows)
         for listener in self.listeners:
             listener()
 

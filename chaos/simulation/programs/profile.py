@@ -6,7 +6,7 @@ from random import Random
 
 from chaos.simulation.profiles import CLIENT, PROFILES, Profile, replace
 
-_GROUPS = (
+_GROUPS: tuple[tuple[str, ...], ...] = (
     ("lock",),
     ("lock", "lock"),
     ("locks",),
@@ -23,6 +23,8 @@ _GROUPS = (
     ("saga", "saga-worker"),
 )
 """Programs that need each other. A client runs a few groups at once."""
+PARTITION_SHARE = 0.15
+"""Share of the seeds in which workers with partitions replace one group."""
 _OF_CLIENTS = (
     *("silence_client", "refuse_client", "slow_client", "pause_client", "long_outage"),
     "force_release_unread",
@@ -38,6 +40,8 @@ def client_profile(seed: int) -> Profile:
     """Return the profile of a seed."""
     rng = Random(f"{seed}/programs")
     groups = rng.sample(_GROUPS, rng.randint(2, 4))
+    if Random(f"{seed}/workers").random() < PARTITION_SHARE:
+        groups[-1] = ("partition-worker",)
     if rng.random() < 0.4:  # a majority always works, so the clients must lose nothing
         faults, pause = ["fail_node", *rng.choice(([], ["stale_standbys"]))], 2.0
     else:

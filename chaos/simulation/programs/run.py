@@ -12,7 +12,7 @@ from chaos.checkers.client_calls import PROMPT
 from chaos.simulation.cluster.recovery import heal_world, settle
 from chaos.simulation.judges.base import CLIENT_LEFTOVERS
 from chaos.simulation.observer import Observer
-from chaos.simulation.programs import keys, locks, rings, transactions
+from chaos.simulation.programs import keys, locks, partitions, rings, transactions
 from chaos.simulation.programs.program import Program
 from chaos.simulation.programs.user import Scene, User
 from chaos.simulation.violation import Violation
@@ -30,7 +30,7 @@ PROGRAMS: dict[str, type[Program]] = {
     for program in (
         *(locks.OneLock, locks.SeveralLocks, locks.Semaphore, locks.Keeper, locks.Candidate),
         *(keys.Counter, keys.Registration, keys.Mirror, keys.KeyWatcher, keys.LockWatcher),
-        rings.Member,
+        *(rings.Member, partitions.PartitionWorker),
         *(transactions.Coordinator, transactions.Shop, transactions.SagaWorker),
     )
 }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -14,6 +15,7 @@ from chaos.simulation.programs.reach import Reach
 
 if TYPE_CHECKING:
     from chaos.simulation.cluster.world import World
+    from chaos.simulation.programs.partitions import Task
     from raftcoord.client import AsyncMember
 
 FAR = 0.035
@@ -24,7 +26,9 @@ class Scene:
     """The facts by which the programs of these client hosts are judged.
 
     Attributes:
-        members: the ring members that programs are using, by name.
+        members: ring → the members that programs are using, by name.
+        tasks: partition → its running tasks.
+        last_tasks: partition → the task that has started last.
         effects: the saga, the step, and `done` or `undone`, for each call of a step that has ended.
         is_finishing: whether the faults are over.
     """
@@ -32,7 +36,9 @@ class Scene:
     def __init__(self, clients: list[str]) -> None:
         self.committed, self.reach = Committed(), Reach(clients)
         self.holdings = Holdings(self.committed)
-        self.members: dict[str, AsyncMember] = {}
+        self.members: dict[str, dict[str, AsyncMember]] = defaultdict(dict)
+        self.tasks: dict[int | str, list[Task]] = defaultdict(list)
+        self.last_tasks: dict[int | str, Task] = {}
         self.effects: set[tuple[int, str, str]] = set()
         self.is_finishing = False
 

@@ -65,10 +65,10 @@ def register(
         default=MIXED,
         help="three: three nodes; five: five nodes with membership changes; upgrade: a rolling"
         " upgrade from feature level 1, 3 or 4; sagas: sagas, TCC and reliable messages; budget:"
-        " memory limits that stay close to the use; keys: keys and their watches; access: access"
-        " control; mixed (default): one of these with a few of its workloads and a few kinds of"
-        " faults, by seed; client: programs that use the Python client;"
-        " overload: a crowd, and holders of short leases; both: three and five",
+        " memory limits that stay close to the use; keys: keys and their watches; partitions: rings"
+        " with partitions; access: access control; mixed (default): one of these with a few of its"
+        " workloads and a few kinds of faults, by seed; client: programs that use the Python"
+        " client; overload: a crowd, and holders of short leases; both: three and five",
     )
     parser.add_argument("--jobs", type=int, help=f"processes (default {cores()})")
     parser.add_argument(

@@ -17,10 +17,10 @@ Arguments are named as in the API; durations are seconds.
 | once.claim, once.read | name, slot; claim: owner, retention? |
 | session.open; .keepalive, .close, .read | ttl; id |
 | sessions.list | limit, after? |
-| ring.put, ring.delete | ring; put: virtual_nodes?, handoff? |
-| ring.join, ring.leave | ring, member; join: weight?, session? |
+| ring.put, ring.delete | ring; put: virtual_nodes?, handoff?, partitions? |
+| ring.join, ring.leave | ring, member; join: weight?, session?, state? |
 | ring.ack | ring, member, version, session |
-| ring.read; ring.lookup; rings.list | ring; ring, key, n; limit |
+| ring.read; ring.lookup; rings.list | ring, version?; ring, key, n; limit |
 | lock.peek; ring.peek | name; ring: as read, with consistency=stale; min_revision? |
 | transaction.begin | participants, timeout, decide, session?, votes?, guards?, callbacks? |
 | saga.begin | as transaction.begin; ask?, key?, meta?, retention?, and the options |
@@ -38,7 +38,7 @@ Arguments are named as in the API; durations are seconds.
 | simple.unlock, simple.commit | key, value |
 | simple.rollback | key, prepared? |
 | keyed.open, .begin, .acquire, .release | as for session, transaction and lock |
-| native.ring, .ranges; .session | ring, and for ranges member; id: objects of the client library |
+| native.ring, .ranges; .session | as ring.read; ring, member; id: objects of the client library |
 | rights.begin; .role, .identity | identity; name, rules or roles |
 | rights.credential; .revoke | name, ttl; id |
 | rights.acquire, .release, .read | as for lock |

@@ -6,7 +6,9 @@ valid (concurrent reads may differ), so tests measure the fraction that is rejec
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator
+from copy import deepcopy
 from dataclasses import replace
 from itertools import pairwise
 from random import Random
@@ -194,6 +196,45 @@ def wrong_owner(history: History, random: Random) -> History | None:
     return answered(history, item, members=[second, first, *rest])
 
 
+def _redealt(taken: int, returned: int) -> Corruption:
+    """Pass partitions from the fullest member to the emptiest, and some back, in a ring read.
+
+    The read is the only one of its version, and follows one of the previous version.
+    """
+
+    def corrupt(history: History, random: Random) -> History | None:
+        reads = [item for item in history.of("ring.read") if item.answer.get("partitions")]
+        seen = Counter((item.arguments["ring"], item.answer["version"]) for item in reads)
+
+        def fits(item: Operation) -> bool:
+            ring, version = item.arguments["ring"], item.answer["version"]
+            owners = [each for each in item.answer["members"] if len(each["partitions"]) >= taken]
+            return len(owners) > 1 and seen[ring, version] == 1 and (ring, version - 1) in seen
+
+        item = _one(random, filter(fits, reads))
+        if item is None:
+            return None
+        members = deepcopy(item.answer["members"])
+        shares = sorted(filter(None, (each["partitions"] for each in members)), key=len)
+        fullest, emptiest = shares[-1], shares[0]
+        emptiest += [fullest.pop() for _ in range(taken)]
+        fullest += [emptiest.pop(0) for _ in range(returned)]
+        return answered(history, item, members=members)
+
+    return corrupt
+
+
+def partition_listed_twice(history: History, random: Random) -> History | None:
+    """Give one member the partitions of another as well, in a ring read."""
+    reads = (item for item in history.of("ring.read") if len(item.answer.get("members", ())) > 1)
+    item = _one(random, reads)
+    if item is None:
+        return None
+    first, second, *rest = item.answer["members"]
+    both = {**first, "partitions": first["partitions"] + second["partitions"]}
+    return answered(history, item, members=[both, second, *rest])
+
+
 def changed_decision(history: History, random: Random) -> History | None:
     """Invert the decision in a read."""
     reads = (item for item in history.of("transaction.read") if item.answer.get("decision"))
@@ -265,3 +306,9 @@ CORRUPTIONS: dict[str, Corruption] = {
     "undone simple rollback": undone_decision("simple.rollback", "commit"),
 }
 """Corruptions by name; each returns None if the history has no suitable operation."""
+PARTITION_CORRUPTIONS: dict[str, Corruption] = {
+    "partitions uneven": _redealt(taken=2, returned=0),
+    "partition moved needlessly": _redealt(taken=1, returned=1),
+    "partition without one owner": partition_listed_twice,
+}
+"""Corruptions for the workload `partitions`, by the rule that they break."""

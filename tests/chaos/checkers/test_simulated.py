@@ -23,7 +23,7 @@ from chaos.simulation.observer import Observer, World
 from chaos.simulation.outcome import Step
 from chaos.simulation.profiles import Profile
 from chaos.simulation.simulate import simulate
-from tests.chaos.checkers.corruptions import CORRUPTIONS
+from tests.chaos.checkers.corruptions import CORRUPTIONS, PARTITION_CORRUPTIONS
 from tests.chaos.checkers.histories import violations
 
 SEEDS = range(20)
@@ -62,6 +62,15 @@ def simulated(seed: int, seconds: int) -> History:
     recorder = Recorder()
     kills = [Step(at, "kill_leader", seed + at) for at in range(2, seconds, SECONDS)]
     assert simulate(seed, PROFILE, steps=kills, observers=[recorder], until=seconds).broken is None
+    return recorder.history()
+
+
+@cache
+def with_partitions(seed: int) -> History:
+    """Return the history of a run without faults, in which no checker has found a violation."""
+    recorder = Recorder()
+    profile = Profile("dealt", load=100.0, clients=3, way="direct", workloads=("partitions",))
+    assert simulate(seed, profile, steps=[], observers=[recorder], until=SECONDS).broken is None
     return recorder.history()
 
 
@@ -116,6 +125,14 @@ def test_histories_with_unknown_outcomes_are_valid_with_and_without_revisions() 
 @pytest.mark.parametrize("name", CORRUPTIONS)
 def test_models_reject_corruption(name: str) -> None:
     assert any(map(is_rejected, corrupted(name)))
+
+
+@pytest.mark.parametrize("rule", PARTITION_CORRUPTIONS)
+def test_checker_of_partitions_rejects_corruption(rule: str) -> None:
+    corrupt, random = PARTITION_CORRUPTIONS[rule], Random(rule)
+    instances = (corrupt(with_partitions(seed), random) for seed in SEEDS for _ in range(10))
+    found = (each for it in instances if it is not None for each in CHECKERS["partitions"](it))
+    assert any(isinstance(each, Violation) and each.rule == rule for each in found)
 
 
 def test_models_reject_most_corrupted_histories() -> None:

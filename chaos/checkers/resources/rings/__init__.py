@@ -1,1 +1,1 @@
-"""Checkers for rings and their handoff."""
+"""Checkers for rings, their partitions and their handoff."""

@@ -1,7 +1,8 @@
 """Checker for the ring members and locks of real client processes (workload `members`).
 
 - A key or lock has one owner. An owner keeps a key until `on_revoked` has returned and its
-  `serving` blocks have ended, or until its lease runs out.
+  `serving` blocks have ended, or until its lease runs out. It keeps a partition likewise, until
+  its task has ended.
 - A member stays in the ring until its process ends, is replaced, or loses its session.
 - A handoff completes.
 
@@ -81,12 +82,16 @@ def _one_owner(history: History) -> Iterator[Violation]:
 
 
 def _members_stay(history: History) -> Iterator[Violation]:
-    reads = [item for item in history.of("native.ring") if item.ok]
+    reads: dict[str, list[Operation]] = defaultdict(list)
+    for item in history.of("native.ring"):
+        if item.ok:
+            reads[item.arguments["ring"]].append(item)
     for term in history.of("native.member"):
         member, session = term.arguments["member"], term.arguments["session"]
         meta = {"process": term.arguments["process"]}  # the process may rejoin with a new session
         until = min(term.end, _leases(history).get(session, 0))
-        for read in (item for item in reads if term.begin < item.begin and item.end < until):
+        of_ring = reads[term.arguments["ring"]]
+        for read in (item for item in of_ring if term.begin < item.begin and item.end < until):
             if not any(each["meta"] == meta for each in read.answer["members"]):
                 text = f"{member} was removed from the ring while its session {session} was alive"
                 yield Violation("member removed", text, evidence(term, read))

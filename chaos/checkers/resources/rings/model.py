@@ -17,6 +17,7 @@ from chaos.checkers.common.responses import NATIVE, is_stale
 from chaos.checkers.counters import FRESH
 from chaos.checkers.linear import Objects
 from chaos.checkers.linear.model import Model, Results
+from chaos.checkers.resources.rings.partitions import DEALT
 from chaos.checkers.resources.rings.points import owners
 from chaos.checkers.resources.sessions import session_ends
 from chaos.history import FOREVER, History, Operation
@@ -59,7 +60,10 @@ class Ring(NamedTuple):
 
 
 def rings(history: History) -> Objects[Ring]:
-    """Yield each ring, except those of the client library. A listing is a read of every ring."""
+    """Yield each ring, except those with partitions and those of the client library.
+
+    A listing is a read of every ring.
+    """
     requests: dict[str, list[Operation]] = defaultdict(list)
     for item in (item for item in history.of(*_KINDS, "rings.list") if not is_stale(item)):
         if item.kind != "rings.list":
@@ -67,7 +71,7 @@ def rings(history: History) -> Objects[Ring]:
         for listed in item.answer.get("rings", ()):
             requests[listed["name"]].append(replace(item, kind="ring.read", answer=listed))
     for name, of_ring in requests.items():
-        if NATIVE not in name:
+        if NATIVE not in name and DEALT not in name:
             yield f"ring {name}", RingModel(of_ring, history), of_ring
 
 

@@ -35,6 +35,7 @@ from raftcoord.commands import (
     LeaveRing,
     NoteCallbacks,
     PutKey,
+    PutRing,
     RetryCallbacks,
     SetBudget,
 )
@@ -63,7 +64,8 @@ LARGEST_COMMAND = 6_000
 """Upper bound on the room that one command of the workloads needs, in bytes."""
 LARGEST_JOIN = 12_000
 """The same for a join: its 8 points add up to 16 ranges of about 540 bytes to a handoff ring. The
-owner's share grows too, which takes another eighth."""
+owner's share grows too, which takes another eighth. A join or a put adds at most 13 ranges to a
+ring with 12 partitions."""
 
 
 class BudgetModel(Model):
@@ -104,7 +106,7 @@ class BudgetModel(Model):
             # With shrinking, a rejection frees space, so the state no longer shows its cause.
             feature, owner = reply.fields["field"], reply.fields["owner"]
             is_visible = entry.last and not self._shrinks
-            needed = LARGEST_JOIN if isinstance(command, JoinRing) else LARGEST_COMMAND
+            needed = LARGEST_JOIN if _may_add_ranges(command) else LARGEST_COMMAND
             if is_visible and self._room(entry, feature, owner) > needed:
                 raise Violation(BUDGET, f"new {feature} are rejected despite free space")
         elif command is not None and entry.last and entry.machine.level >= BUDGETED:
@@ -184,6 +186,12 @@ def _usage(machine: Machine) -> dict[str, Usage]:
 
 def _counts_identities(machine: Machine) -> bool:
     return machine.access.begun and machine.level >= IDENTITY_SHARES
+
+
+def _may_add_ranges(command: object) -> bool:
+    return isinstance(command, JoinRing) or (
+        isinstance(command, PutRing) and command.partitions is not None
+    )
 
 
 def _written_keys(command: CommitKeys) -> list[bytes]:

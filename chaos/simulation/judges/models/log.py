@@ -19,6 +19,7 @@ from chaos.simulation.judges.models.keys import KeyModel
 from chaos.simulation.judges.models.locks import LockModel
 from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.judges.models.owners import OwnerModel
+from chaos.simulation.judges.models.partitions import PartitionModel
 from chaos.simulation.judges.models.rings import RingModel
 from chaos.simulation.judges.models.sagas import SagaModel
 from chaos.simulation.judges.models.sessions import SessionModel
@@ -67,6 +68,7 @@ class Models:
         sessions = self._add(SessionModel(deadlines))
         locks = self._add(LockModel(deadlines, sessions))
         rings = self._add(RingModel(sessions))
+        self._add(PartitionModel(sessions))
         sagas = self.sagas = self._add(SagaModel(self.budget))
         self.transactions = self._add(TransactionModel(deadlines, sessions, locks, rings, sagas))
         self._add(SlotModel())
@@ -78,7 +80,7 @@ class Models:
         return model
 
     def start_from(self, machine: Machine) -> None:
-        """Adopt the clock and counters of a restored cluster's state, which has no resources."""
+        """Adopt the clock and counters of a restored cluster's state, which has only rings."""
         self._revision, self.deadlines.clock = machine.revision, machine.clock
         for model in self.all:
             model.start_from(machine)

@@ -10,6 +10,7 @@ from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.judges.models.sessions import SessionModel
 from chaos.simulation.violation import Violation
 from raftcoord.commands import JoinRing, LeaveRing, RingChanged, RingDeleted
+from raftcoord.machine.machine import Machine
 
 
 class RingModel(Model):
@@ -21,6 +22,10 @@ class RingModel(Model):
         self._members: dict[tuple[str, str], int | None] = {}
         self._gone: set[tuple[str, str]] = set()
         self._joined: set[tuple[str, str]] = set()
+        self._inherited: set[str] = set()
+
+    def start_from(self, machine: Machine) -> None:
+        self._inherited = set(machine.rings.table.rows)
 
     def read(self, entry: Entry) -> None:
         if ended := self._sessions.just_ended:
@@ -43,6 +48,8 @@ class RingModel(Model):
             self._compare(entry)
 
     def _change(self, command: object, reply: RingChanged) -> None:
+        if reply.name in self._inherited:  # the founding raises its version without an event
+            self.versions.setdefault(reply.name, reply.version)
         if reply.version != (version := self.versions.get(reply.name)):
             text = f"the reply has version {reply.version} of ring {reply.name}, not {version}"
             raise Violation(ONE_HOLDER, text)

@@ -48,13 +48,13 @@ def claims(at: float, by: str, token: int) -> Operation:
 
 
 def member(begin: float, end: float) -> Operation:
-    return op(begin, end, "native.member", member="m", process="a", session=1)
+    return op(begin, end, "native.member", ring="R", member="m", process="a", session=1)
 
 
-def processes(at: float, *names: str) -> Operation:
+def processes(at: float, *names: str, ring: str = "R") -> Operation:
     """Build a read of the processes in the ring."""
     answer = {"members": [{"id": "m", "meta": {"process": name}} for name in names]}
-    return op(at, at + 0.01, "native.ring", answer=answer)
+    return op(at, at + 0.01, "native.ring", ring=ring, answer=answer)
 
 
 def moving(at: float) -> Operation:
@@ -108,6 +108,7 @@ VALID = {
         owns(4, None, "b", 2),
     ],
     "a member expires": [*LEASED, member(0, 9), processes(5)],
+    "a member is not in another ring": [*LEASED, member(0, 5), processes(2, ring="Q")],
     "a member is replaced": [*LEASED, member(0, 1.5), processes(2, "b")],
     "a handoff waits for a lease": [*writes(0, 6), moving(1), moving(5)],
 }
