@@ -1,4 +1,4 @@
-"""What the `ring` commands add for a ring with partitions."""
+"""Columns and fields of the `ring` commands for a ring with partitions."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def _add_moves(members: list[_Record], moving: list[_Record]) -> None:
 
 
 def add_to_ranges(ranges: list[_Record], ids: Sequence[PartitionId]) -> None:
-    """Give each range of a plan the field `partitions`, with those whose point is in it."""
+    """Give each range of a plan the field `partitions`: the partitions with a point in it."""
     at_point = {point_of(partition, len(ids)).hex(): partition for partition in ids}
     points = sorted(at_point)
     for moved in ranges:
