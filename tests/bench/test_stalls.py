@@ -37,7 +37,7 @@ class Recorder:
 
     async def send(self, call: Call, expected: range = SUCCESS) -> Any:
         self.routes[expected].add(call.route)
-        return defaultdict(str, tokens={})
+        return defaultdict(str, tokens={}, version=1)
 
     async def together(self, calls: object) -> None:
         pass

@@ -232,6 +232,51 @@ async def rings(run: Run) -> None:
     await limits(run, Call(f"DELETE {path}", names))
 
 
+async def partitions(run: Run) -> None:
+    """Measure rings with the most partitions, whose names are as long as one body allows."""
+    path, member = "/v1/rings/{name}", "/v1/rings/{name}/members/{id}"
+    session = (await run.send(Call("POST /v1/sessions", body={"ttl": DAY})))["id"]
+    kinds = ((RingBounds.PARTITIONS, False), (RingBounds.HANDOFF_POINTS, True))
+    for count, handoff in kinds[: 1 if run.is_short else None]:
+        size = min(bounds.NAME_BYTES, MAX_BODY // count - 4)  # MessagePack adds 2 bytes to each
+        names = [text(number, size) for number in range(2 * count)]
+        first, too_many, others = (
+            Call(f"PUT {path}", [NAME], {"partitions": some, "handoff": handoff}, media=MSGPACK)
+            for some in (names[:count], names[: count + 1], names[count:])
+        )
+        label = f"a ring of {count:,} named partitions"
+        async with run.case(f"{label}: {REFUSED}"):
+            await run.send(too_many, REJECTION)
+        async with run.case(f"{label}: {ALLOWED}"):
+            empty = (await run.send(first))["version"]
+        async with run.case(f"{label}: two members join"):
+            for name in texts(2):
+                await run.send(Call(f"PUT {member}", [NAME, name], {"session": session}))
+        async with run.case(f"{label}: all names change"):
+            await run.send(others)
+        reads: dict[str, dict[str, Any]] = {
+            "": {"version": empty + 1},
+            "/shares": {},
+            "/watch": {},
+            "/lookup": {"key": "k"},
+            "/plan": {"from": empty + 1},
+            "/ranges": {"member": text(0)},
+        }
+        for ending, query in reads.items():
+            async with run.case(f"{label}: GET {path}{ending}"):
+                await run.send(Call(f"GET {path}{ending}", [NAME], query=query))
+        async with run.case(f"{label}: a member's watch"):
+            await run.send(Call(f"GET {member}/watch", [NAME, text(0)]))
+        if not handoff:
+            async with run.case(f"{label}: {FLOODED}"):
+                for flooded in _flooded(first, run.is_short):
+                    await run.send(flooded, EITHER)
+            async with run.case(f"{label}: it is deleted"):
+                await run.send(Call(f"DELETE {path}", [NAME]))
+    async with run.case("the session of the members of a ring with named partitions is closed"):
+        await run.send(Call("DELETE /v1/sessions/{id}", [session]))
+
+
 async def transactions(run: Run) -> None:
     participants, path = texts(TransactionBounds.PARTICIPANTS), "/v1/transactions/{id}"
     await run.send(Call("PUT /v1/rings/{name}/members/{id}", ["guarded", NAME], {}))
@@ -428,6 +473,6 @@ async def members(run: Run) -> None:
 
 
 SECTIONS = (
-    *(sessions, locks, elections, slots, rings, transactions, keys, etcd_keys),
+    *(sessions, locks, elections, slots, rings, partitions, transactions, keys, etcd_keys),
     *(simple, dtm, stream, node, access, members),
 )
