@@ -23,9 +23,10 @@ from bench.report.results import OURS, Results
 from bench.report.terminal import console, show, show_changes, show_comparison
 from bench.runner import describe_run, measure
 from bench.scenarios import ALL, Plan, Scenario, Selected
+from bench.scenarios.partitions import report as partitions
 from bench.scenarios.stages import STAGES
 from bench.scenarios.stalls.measure import report, stalls
-from bench.smoke import smoke_cost, smoke_stalls
+from bench.smoke import smoke_cost, smoke_partitions, smoke_stalls
 from bench.systems import KINDS
 from bench.versus import CASES, commit_of, comparison, versus
 from raftcoord import cluster_name
@@ -69,7 +70,11 @@ def _go(options: argparse.Namespace) -> int:
     if options.cost:
         return check(options.cost)
     if options.smoke:
-        return smoke_cost(_say) | smoke_stalls(options.data, _say)
+        status = smoke_cost(_say) | smoke_stalls(options.data, _say)
+        smoke_partitions(options.data, _say)
+        return status
+    if options.partitions:
+        return partitions.run(options.data, options.report, _say)
     if options.stalls:
         found = stalls(options.data, _say, is_short=options.quick, only=options.only or ())
         return report(found)
@@ -186,7 +191,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--smoke",
         action="store_true",
-        help="run --cost and a short check of stalls",
+        help="run --cost, a short check of stalls, and --partitions with tiny sizes",
     )
     for flag, purpose in (
         ("--cost", "check that no request executes over 1%% more bytecodes than recorded"),
@@ -199,6 +204,11 @@ def _parser() -> argparse.ArgumentParser:
         "--stalls",
         action="store_true",
         help="check that no request stalls a node; with --quick, without large states",
+    )
+    parser.add_argument(
+        "--partitions",
+        action="store_true",
+        help="measure a ring with partitions beside classic rings and uhashring",
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="file for the results")
     parser.add_argument(

@@ -1,7 +1,8 @@
 """The checks for performance regressions in CI: `python3 -m bench --smoke`.
 
 Requests are checked by their bytecodes. A stall is processor time, divided by the time of a unit of
-plain Python work measured directly before and after, so that a slow machine passes.
+plain Python work measured directly before and after, so that a slow machine passes. The
+benchmark of partitions only has to run: the figures of its tiny sizes are not compared.
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ from pathlib import Path
 from time import process_time
 
 from bench.cost.record import RECORDED, OtherPython, check
+from bench.scenarios.partitions import report as partitions
+from bench.scenarios.partitions.cases import TINY
 from bench.scenarios.stalls.measure import stalls
 
 UNITS = 20_000
@@ -42,6 +45,12 @@ def smoke_cost(say: Callable[[str], None]) -> int:
     except OtherPython as error:
         say(f"only stalls are checked: {error}")
         return 0
+
+
+def smoke_partitions(data: Path, say: Callable[[str], None]) -> None:
+    """Run the benchmark of partitions with tiny sizes. Raises BenchError if a part fails."""
+    rows = partitions.grid(partitions.measure(TINY, data, lambda _: None)).rows
+    say(f"the benchmark of partitions took its {len(rows)} figures")
 
 
 def smoke_stalls(data: Path, say: Callable[[str], None]) -> int:

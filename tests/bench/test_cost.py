@@ -38,6 +38,7 @@ def recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     assert main(["--record-cost", str(file)]) == 0
     monkeypatch.setattr(smoke, "RECORDED", file)
     monkeypatch.setattr(smoke, "stalls", lambda *_, **__: {"put": 0.0})
+    monkeypatch.setattr(smoke.partitions, "measure", lambda *_: {})
     return file
 
 

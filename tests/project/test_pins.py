@@ -42,7 +42,7 @@ TOOLS = {
 }
 UNUSED_BY_TABLES = {"markdown_it_py", "mdurl", "pygments"}
 BROWSER = {"playwright"}
-BENCH_CLIENTS = {"kazoo", "redis"}
+BENCH_CLIENTS = {"kazoo", "redis", "uhashring"}
 INTEGRATIONS = {
     "aiosqlite",
     "asyncpg",

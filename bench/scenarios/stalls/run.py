@@ -36,6 +36,7 @@ class TimedCluster(Raftcoord):
     """
 
     protocols = ("dtm", "etcd")
+    raft_settings = "election_timeout = 2\nkeep_entries = 10\n"
 
     def _prepare(self, ports: Sequence[int]) -> list[Node]:
         secret = self.folder / "callbacks.secret"
@@ -43,7 +44,7 @@ class TimedCluster(Raftcoord):
         secret.chmod(0o600)
         self.callback_url = f"http://{HOST}:{ports[0]}/"
         self._more = (
-            "[raft]\nelection_timeout = 2\nkeep_entries = 10\n"
+            f"[raft]\n{self.raft_settings}"
             f'[callbacks]\nallow = ["{self.callback_url}"]\nsecret_file = "{secret}"\n'
         )
         return super()._prepare(ports)

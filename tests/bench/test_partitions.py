@@ -1,0 +1,54 @@
+"""The benchmark of partitions computes shares correctly, and notices each missed goal."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from bench.main import main
+from bench.scenarios.partitions import cases, report
+from bench.scenarios.partitions.cases import PARTITIONS, Value
+from bench.scenarios.partitions.placement import POSITIONS, compare
+
+GOOD = {
+    (cases.EXCESS, PARTITIONS): 1.96,
+    (cases.MOVED, PARTITIONS): 4.79,
+    (cases.NEEDLESS, PARTITIONS): 0,
+    (cases.LOOKUPS, PARTITIONS): 200,
+    (cases.LOOKUPS, cases.UHASHRING): 100,
+    (cases.BUDGET, PARTITIONS): 1.9,
+    (cases.JOIN, PARTITIONS): 10,
+    (cases.JOIN, cases.TUNED): 100,
+    (cases.STALL, PARTITIONS): 100,
+    (cases.ELECTIONS, PARTITIONS): 0,
+}
+"""Figures that just meet the goals."""
+
+
+def test_shares_and_moves_follow_from_the_points() -> None:
+    eighth = POSITIONS // 8
+    before = [(1 * eighth, "a"), (3 * eighth, "b")]  # a's share wraps around
+    after = [(1 * eighth, "a"), (2 * eighth, "a"), (3 * eighth, "b"), (5 * eighth, "new")]
+    expected = {cases.EXCESS: 200, cases.MOVED: 37.5, cases.NEEDLESS: 12.5}
+    assert compare(before, after, "new") == expected
+
+
+@pytest.mark.parametrize("worse", [None, *cases.QUANTITIES])
+def test_a_missed_goal_fails_the_run_and_the_page_gets_the_table(
+    worse: str | None,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    values = dict(GOOD)
+    if worse is not None:
+        values[worse, PARTITIONS] += -0.1 if worse == cases.LOOKUPS else 0.1
+    figures = report.collect(Value(*key, value) for key, value in values.items())
+    monkeypatch.setattr(report, "find_spec", lambda _: True)
+    monkeypatch.setattr(report, "measure", lambda *_: figures)
+    page = tmp_path / "page.md"
+    page.write_text("<!-- bench: partitions -->\n<!-- /bench -->\n", encoding="utf-8")
+    status = main(["--partitions", "--report", str(page)])
+    assert status == capsys.readouterr().out.count("MISSED") == (worse is not None)
+    assert "| uhashring | 100 |  | 2.00 |" in page.read_text(encoding="utf-8")
