@@ -26,7 +26,8 @@ from raftcoord.client.aio.client import AsyncClient
 from raftcoord.client.aio.elections import AsyncElection, AsyncTerm
 from raftcoord.client.aio.keys import AsyncKeys, AsyncKeyWatch, AsyncMirror
 from raftcoord.client.aio.locks import AsyncAcquirable, AsyncGrant, AsyncLock
-from raftcoord.client.aio.rings import AsyncMember, AsyncPartition, AsyncRing
+from raftcoord.client.aio.partitions import AsyncPartition
+from raftcoord.client.aio.rings import AsyncMember, AsyncRing
 from raftcoord.client.aio.transactions import AsyncTrackedTransaction, AsyncTransaction
 from raftcoord.client.aio.watches import AsyncWatch
 from raftcoord.client.errors import (

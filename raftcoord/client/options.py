@@ -251,6 +251,7 @@ class MemberOptions(MemberFields, total=False):
             `Client` passes a `Partition`, in a thread of its own. `AsyncClient` takes an
             `async def`, and passes an `AsyncPartition`, in a task of its own. If the function
             returns or raises while the member has the partition, it is called again after a second.
+            A partition's next owner waits for it, with the same limit as for `on_revoked`.
     """
 
     ttl: Duration

@@ -7,10 +7,10 @@ import inspect
 import os
 from collections.abc import Callable, Generator, Iterable, Mapping
 from concurrent.futures import Future
-from contextlib import suppress
 from typing import Any, Self, Unpack
 
 from raftcoord.client.aio.binding import LoopBinding
+from raftcoord.client.aio.partitions import PartitionRunner
 from raftcoord.client.errors import Misused
 from raftcoord.client.options import (
     Duration,
@@ -27,28 +27,11 @@ from raftcoord.client.rings.handover import Callbacks, RangeCallback, Scope
 from raftcoord.client.rings.membership import Membership, ignoring_closed_client
 from raftcoord.client.rings.ranges import Range, Ranges
 from raftcoord.client.rings.serving import Serving
-from raftcoord.client.rings.tasks import RESTART_DELAY, BasePartition, PartitionTask
+from raftcoord.client.rings.tasks import PartitionTask
 from raftcoord.client.runtime.background import shielded
 from raftcoord.client.runtime.callables import check_callback, check_coroutine_function
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.hashring.partitions import PartitionId
 from raftcoord.results import MemberState
-
-
-class AsyncPartition(BasePartition):
-    """A partition that the option `run` of `AsyncRing.join` is working on.
-
-    Attributes:
-        ring: name of the ring.
-        id: the partition's number or name.
-        token: fencing token, greater than that of every earlier owner. `sql.async_fence` takes the
-            partition itself.
-        revoked: event that is set when the function must return. Its task is then also cancelled.
-    """
-
-    def __init__(self, ring: str, partition: PartitionId, token: int) -> None:
-        super().__init__(ring, partition, token)
-        self.revoked = asyncio.Event()
 
 
 class AsyncMember(Handle):
@@ -210,45 +193,10 @@ class _LoopCallbacks(Callbacks):
         return self._binding.run(run())
 
     def start_task(self, task: PartitionTask) -> Callable[[], None]:
-        partition = AsyncPartition(task.ring, task.partition, task.token)
-        running: asyncio.Task[None]
-
-        def start() -> None:
-            nonlocal running
-            running = self._binding.spawn(self._repeat(task, partition))
-            running.set_name(f"raftcoord-partition-{partition.id}")
-            running.add_done_callback(lambda _: task.end())
-
-        def cancel() -> None:
-            partition.revoked.set()
-            running.cancel()
-
-        def call_soon(call: Callable[[], None]) -> None:
-            with suppress(RuntimeError):  # the loop has just been closed
-                self._binding.call_soon(call)
-
-        call_soon(start)
-        return lambda: call_soon(cancel)
-
-    async def _repeat(self, task: PartitionTask, partition: AsyncPartition) -> None:
-        current = asyncio.current_task()
         assert self.run is not None
-        assert current is not None
-        while True:
-            try:
-                with task.serving() as may_run:
-                    if may_run:
-                        await self.run(partition)
-            except asyncio.CancelledError:
-                if current.cancelling():
-                    raise
-                task.log_failure()  # the function has awaited a cancelled task
-            except Exception:  # noqa: BLE001  # user code may raise anything
-                task.log_failure()
-            # The function may have caught its cancellation, also that by the end of `asyncio.run`.
-            if partition.revoked.is_set() or current.cancelling():
-                return
-            await asyncio.sleep(RESTART_DELAY)
+        runner = PartitionRunner(self._binding, self.run, task)
+        runner.start()
+        return runner.revoke
 
     def report_loss(self) -> None:
         self._binding.call_soon(self._lost.set)

@@ -106,7 +106,7 @@ class RingSnapshot:
     def partition(self, key: str) -> int:
         """Return the number of a key's partition. Raises Misused without numbered partitions."""
         if not isinstance(self._partitions, int):
-            text = "the ring has no numbered partitions: call ring.configure(partitions=1024) first"
+            text = "the ring has no numbered partitions; use ring.get(key) to find a key's owner"
             raise Misused(text, reason="no-partitions")
         return partition_of(key, self._partitions)
 

@@ -390,21 +390,39 @@ class Membership:
 
     async def _revoke_all(self) -> bool:
         """Revoke all ranges, with retries of `on_revoked`. Return False if it has not succeeded."""
+        if await self._handover.revoke():
+            return True
+        if self._callbacks.on_revoked is None:
+            return False
+        # A retry may outlast the client, and lookups must not name the member meanwhile.
+        removing = asyncio.create_task(self._remove_early())
+        try:
+            if await self._retry_revoke():
+                return True
+        finally:
+            removing.cancel()
+        text = "member %s leaves ring %s, although on_revoked has not succeeded%s"
+        effect = "; its keys move when its session expires" if self.served.view.handoff else ""
+        _log.error(text, self._member, self._cache.name, effect)
+        return False
+
+    async def _retry_revoke(self) -> bool:
         loop = asyncio.get_running_loop()
-        give_up_at = math.inf
-        while not await self._handover.revoke():
-            closes_at = self._group.stop_deadline or math.inf
-            give_up_at = min(give_up_at, loop.time() + exits.STOP_TIMEOUT, closes_at)
+        give_up_at = loop.time() + exits.STOP_TIMEOUT
+        while self._callbacks.can_run():
+            give_up_at = min(give_up_at, self._group.stop_deadline or math.inf)
             # The member needs a further moment to tell the cluster before its client closes.
-            if not self._callbacks.can_run() or loop.time() + 2 * RETRY_DELAY > give_up_at:
-                text = "member %s leaves ring %s, although on_revoked has not succeeded%s"
-                effect = "; its keys move when its session expires"
-                handoff = self.served.view.handoff
-                if self._callbacks.on_revoked is not None:
-                    _log.error(text, self._member, self._cache.name, effect if handoff else "")
-                return False
+            if loop.time() + 2 * RETRY_DELAY > give_up_at:
+                break
             await asyncio.sleep(RETRY_DELAY)
-        return True
+            if await self._handover.revoke():
+                return True
+        return False
+
+    async def _remove_early(self) -> None:
+        assert self._lease is not None, "the member has had ranges"
+        with suppress(RaftcoordError):  # `_withdraw` tries again
+            await self._record.remove(self._lease.id)
 
     async def _withdraw(self, lease: Lease, *, is_revoked: bool) -> None:
         """Remove the member. Unless `is_revoked`, its keys move only when the session expires."""

@@ -48,7 +48,8 @@ def fence(
     Args:
         connection: a blocking driver's, SQLAlchemy's or Django's connection, or a session.
         grant: the grant of one or several exclusive locks, the term of an election, or the
-            partition that a ring member's `run` has got. The latter has the name `RING/ID`.
+            partition that a ring member's `run` has got. A partition is fenced under the name
+            `RING/ID`, which must be unique, and at most 256 bytes long.
         name: instead of `grant`, what `token` protects, such as a key of a ring.
         token: a number that is greater for each new holder of `name`.
         kind: `"lock"` or `"election"` to share the row of `name` with callers that pass a grant.

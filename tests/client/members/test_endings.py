@@ -218,6 +218,34 @@ def test_an_ending_retries_on_revoked(
     driver.run(scenario)
 
 
+@pytest.mark.parametrize("handoff", [False, True])
+def test_lookups_do_not_name_a_member_that_retries_on_revoked(
+    driver: Driver, elsewhere: Ring, monkeypatch: pytest.MonkeyPatch, handoff: bool
+) -> None:
+    async def scenario(driver: Driver) -> None:
+        retry = SlowCallback(driver)
+        calls = [retry.function, lambda _: 1 / 0]
+
+        def on_revoked(lost: Any) -> Any:
+            return calls.pop()(lost)
+
+        elsewhere.configure(handoff=handoff)
+        old = await driver.call(driver.client.ring("r").join("old", on_revoked=on_revoked))
+        await driver.until(lambda: serves_all(old) and "old" in elsewhere.members())
+        ending = start(driver, OWN_ENDINGS["leave"], old)
+        await retry.started()
+        await driver.until(lambda: not elsewhere.members())
+        assert not old._membership.has_stopped.is_set()
+        if handoff:
+            new = elsewhere.join("new")
+            await stays_true(driver, lambda: serves_none(new))
+        retry.finish.set()
+        await driver.join(ending)
+
+    monkeypatch.setattr(membership, "RETRY_DELAY", 0.01)
+    driver.run(scenario)
+
+
 def test_leave_gives_up_and_reports_a_failing_on_revoked(
     driver: Driver, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -7,20 +7,23 @@ import functools
 import sqlite3
 import threading
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, suppress
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from raftcoord.client import GuardFailed, Malformed, Misused, Partition, Ring
-from raftcoord.client.aio import rings as async_rings
+from raftcoord.client.aio import partitions as async_partitions
 from raftcoord.client.rings import subscription, tasks
+from raftcoord.client.rings.ranges import Range
+from raftcoord.client.rings.serving import ServedRanges, View
 from raftcoord.client.runtime import threads
 from raftcoord.client.sync import rings as sync_rings
 from raftcoord.contrib import sql
 from raftcoord.errors import NotFound
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, Driver, InspectedCluster
-from tests.client.members.scenes import KEYS, stays_true
+from tests.client.members.scenes import KEYS, SlowCallback, stays_true
 
 NAMES = ["acme", "globex", "initech", "umbrella"]
 
@@ -72,7 +75,7 @@ async def sole_worker(
 
 @pytest.fixture
 def quick_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in tasks, sync_rings, async_rings:
+    for module in tasks, sync_rings, async_partitions:
         monkeypatch.setattr(module, "RESTART_DELAY", 0.01)
 
 
@@ -150,6 +153,75 @@ def test_name_that_returns_waits_for_its_former_task(driver: Driver, elsewhere: 
         await driver.until(lambda: worker.calls["acme"] == 2)
 
     driver.run(scenario)
+
+
+def test_partition_that_left_and_returned_gets_a_task_with_the_new_token(
+    driver: Driver, elsewhere: Ring
+) -> None:
+    async def scenario(driver: Driver) -> None:
+        flush = SlowCallback(driver)  # while it runs, the member reads no assignment
+        member, worker = await sole_worker(driver, on_revoked=flush.function)
+        tokens = dict(worker.running)
+        elsewhere.join("new", weight=0.3)
+        await flush.started()
+        with elsewhere.join("brief"):
+            returning = elsewhere.members()["brief"]["partitions"][0]
+        flush.finish.set()
+        await driver.until(lambda: worker.running.get(returning, 0) > tokens[returning])
+        assert worker.running[returning] == member.range_of(returning).token
+
+    driver.run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "token", "expected"), [(9, 5, True), (0, 5, False), (9, 6, False)]
+)
+def test_function_is_called_only_with_a_live_lease_and_its_own_token(
+    seconds: float, token: int, expected: bool
+) -> None:
+    """The background thread may not have run yet, as after a pause of the process."""
+
+    async def may_run() -> bool:
+        served = ServedRanges("r", "old")
+        served.view = View(SimpleNamespace(remaining=lambda: seconds), ranges=(Range(0, 9, token),))
+        task = tasks.PartitionTask(served, "acme", point=3, token=5, on_end=print)
+        with task.serving() as allowed:
+            return allowed
+
+    assert asyncio.run(may_run()) == expected
+
+
+@pytest.mark.parametrize("cancels_all", [False, True], ids=["leave", "end of asyncio.run"])
+def test_task_is_cancelled_exactly_once(cluster: InspectedCluster, cancels_all: bool) -> None:
+    started, cleaned = asyncio.Event(), []
+
+    async def fail() -> None:
+        raise ValueError
+
+    async def work(partition: Any) -> None:
+        with suppress(ExceptionGroup):  # before Python 3.13, `cancelling()` then stays raised
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail())
+        started.set()
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        await partition.revoked.wait()
+        for _ in range(10):
+            await asyncio.sleep(0)
+        cleaned.append(partition.id)
+
+    async def worker() -> None:
+        async with cluster.async_client() as client:
+            await client.ring("r").configure(partitions=1, handoff=True)
+            async with client.ring("r").join("old", run=work):
+                await (asyncio.Event() if cancels_all else started).wait()
+
+    async def main() -> None:
+        running = asyncio.create_task(worker())
+        await asyncio.wait_for(started.wait() if cancels_all else running, WAIT_TIMEOUT)
+
+    asyncio.run(main())
+    assert cleaned == [0]
 
 
 @pytest.mark.parametrize("ending", ["session", "leave"])
