@@ -34,6 +34,7 @@ except ImportError:  # not every Python has this module
     from hashlib import md5
 
 _single = Struct("<f")
+_from_bytes = int.from_bytes  # each access would create a bound method
 UNENCODABLE = (AttributeError, UnicodeEncodeError)
 """Raised by `key.encode()` if the key is not a `str` or has lone surrogates. Lookups catch it
 because a check of each key would take longer than the search."""
@@ -89,6 +90,11 @@ def _rounded(value: float) -> float:
 
 def _md5_locate(text: bytes) -> bytes:
     return bytes(md5(text, usedforsecurity=False).digest())
+
+
+def md5_number(text: bytes) -> int:
+    """Return a key's position under `md5`, in one call instead of two."""
+    return _from_bytes(md5(text, usedforsecurity=False).digest())
 
 
 def _md5_points(member: bytes, first: int, end: int) -> list[bytes]:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from itertools import repeat
 
 from raftcoord.arguments import name
-from raftcoord.hashring.algorithms import UNENCODABLE
+from raftcoord.hashring.algorithms import UNENCODABLE, md5_number
 from raftcoord.hashring.ring import HashRing
 
 PARTS = 16
@@ -80,5 +80,7 @@ def _number_of(ring: HashRing) -> Callable[[bytes], int]:
         from xxhash import xxh64_intdigest  # see `algorithms`
 
         return xxh64_intdigest
+    if ring.algorithm.id == "md5":
+        return md5_number
     locate, from_bytes = ring.algorithm.locate, int.from_bytes
     return lambda key: from_bytes(locate(key))

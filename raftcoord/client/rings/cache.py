@@ -89,19 +89,19 @@ class RingSnapshot:
 
     def owner(self, key: str) -> str | None:
         """Return the member that owns the key, or None if the ring is empty."""
-        if self._table is None and not self._table_pays_off(1):
-            return self.ring.owner(key)
-        return self._lookup_table.owner(key)
+        table = self._table or self._table_after(1)
+        return self.ring.owner(key) if table is None else table.owner(key)
 
     def owners(self, keys: Iterable[str]) -> dict[str, str | None]:
         """Return the owner of each key."""
         if isinstance(keys, str) or not isinstance(keys, Iterable):
             raise TypeError("keys must be a list; use `get` for a single key")
         batch = tuple(keys)
-        if self._table is None and not self._table_pays_off(len(batch)):
+        table = self._table or self._table_after(len(batch))
+        if table is None:
             owner = self.ring.owner
             return {key: owner(key) for key in batch}
-        return self._lookup_table.owners(batch)
+        return table.owners(batch)
 
     def partition(self, key: str) -> int:
         """Return the number of a key's partition. Raises Misused without numbered partitions."""
@@ -119,14 +119,10 @@ class RingSnapshot:
             raise arguments.WrongType(text, field="count", allowed="an int") from error
         return self.ring.lookup(arguments.name("key", key), wanted)
 
-    def _table_pays_off(self, more: int) -> bool:
-        """Count lookups, and return whether there were enough to justify a lookup table."""
+    def _table_after(self, more: int) -> Table | None:
+        """Count lookups, and build a lookup table once there were enough to justify it."""
         self._lookups += more
-        return self._lookups > self.ring.size
-
-    @property
-    def _lookup_table(self) -> Table:
-        if self._table is None:
+        if self._lookups > self.ring.size:
             self._table = Table(self.ring)
         return self._table
 

@@ -270,7 +270,8 @@ class Ring(Forkable, Handle):
         return self._cache.name
 
     def _snapshot(self) -> RingSnapshot:
-        cache = self._cache
+        # Each lookup comes here, and the call of a property would add a tenth to its time.
+        cache = self._last_cache if self._process == os.getpid() else self._cache
         if cache.is_closed:
             raise Misused("the client is closed", reason="closed")
         snapshot = cache.snapshot
