@@ -1,4 +1,4 @@
-"""The model of partitions accepts what the machine does, and rejects each bug of their rules."""
+"""The model of partitions accepts the real machine, and rejects each bug of their rules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checker for rings with partitions: each version is even, and moves only what it must.
+"""Checker for rings with partitions: each version is even, and needs each of its moves.
 
 The owners depend on all earlier changes, so the model in `model` cannot predict them. No search is
 needed, though: each response names its version. The versions must increase, and all responses must
