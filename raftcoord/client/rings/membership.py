@@ -25,6 +25,7 @@ from raftcoord import arguments
 from raftcoord.client.errors import Misused
 from raftcoord.client.leases import RENEWALS_PER_TTL, Lease, LeaseManager, send_keepalive
 from raftcoord.client.options import Duration, check_fields
+from raftcoord.client.rings import tasks
 from raftcoord.client.rings.assignments import AssignmentReader
 from raftcoord.client.rings.cache import RingCache
 from raftcoord.client.rings.handover import Callbacks, Handover
@@ -81,6 +82,7 @@ class Membership:
         self._task: asyncio.Task[None] | None = None
         self._end_reason: str | None = None
         self._ending: asyncio.Task[RaftcoordError | None] | None = None
+        self._removing: asyncio.Task[None] | None = None
 
     # Joining.
 
@@ -216,6 +218,9 @@ class Membership:
 
     async def _rejoin(self, lease: Lease) -> AssignmentReader | None:
         """Join under a new session. Return None if another member has taken the name."""
+        if self._callbacks.run is not None:
+            # After a restore, joining would create a classic ring, and block its `configure`.
+            await self._cache.check_tasks()
         async with self._writing:
             version = await self._record.reclaim(lease.id, self._own_sessions)
             for former in sorted(self._own_sessions - {lease.id}):
@@ -367,12 +372,16 @@ class Membership:
         return self._ending
 
     async def _end(self) -> RaftcoordError | None:
+        if self._callbacks.run is not None:
+            # A task may hang. Health then shows that the member's partitions wait for it.
+            self._remove_after(tasks.WARN_AFTER)
         try:
             if self._task is not None:
                 async with self._handover.turn:
                     self._task.cancel()
                 await asyncio.wait([self._task])
             is_revoked = await self._revoke_all()
+            self._cancel_removal()
             self.has_stopped.set()
             self.leases.stop_renewing()
             await self._stop_reader()
@@ -395,12 +404,9 @@ class Membership:
         if self._callbacks.on_revoked is None:
             return False
         # A retry may outlast the client, and lookups must not name the member meanwhile.
-        removing = asyncio.create_task(self._remove_early())
-        try:
-            if await self._retry_revoke():
-                return True
-        finally:
-            removing.cancel()
+        self._remove_after(0)
+        if await self._retry_revoke():
+            return True
         text = "member %s leaves ring %s, although on_revoked has not succeeded%s"
         effect = "; its keys move when its session expires" if self.served.view.handoff else ""
         _log.error(text, self._member, self._cache.name, effect)
@@ -419,10 +425,21 @@ class Membership:
                 return True
         return False
 
-    async def _remove_early(self) -> None:
-        assert self._lease is not None, "the member has had ranges"
-        with suppress(RaftcoordError):  # `_withdraw` tries again
-            await self._record.remove(self._lease.id)
+    def _remove_after(self, seconds: float) -> None:
+        """Remove the member before its program has stopped. Its keys still wait for its session."""
+
+        async def remove() -> None:
+            await asyncio.sleep(seconds)
+            if self._lease is not None:
+                with suppress(RaftcoordError):  # `_withdraw` tries again
+                    await self._record.remove(self._lease.id)
+
+        self._cancel_removal()
+        self._removing = asyncio.create_task(remove())
+
+    def _cancel_removal(self) -> None:
+        if self._removing is not None:
+            self._removing.cancel()
 
     async def _withdraw(self, lease: Lease, *, is_revoked: bool) -> None:
         """Remove the member. Unless `is_revoked`, its keys move only when the session expires."""

@@ -29,7 +29,7 @@ from raftcoord.client.rings.ranges import Range, Ranges
 from raftcoord.client.rings.serving import Serving
 from raftcoord.client.rings.tasks import RESTART_DELAY, BasePartition, PartitionTask
 from raftcoord.client.runtime import threads, waits
-from raftcoord.client.runtime.callables import check_callback, ensure_finished
+from raftcoord.client.runtime.callables import check_callback, check_function, ensure_finished
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.hashring.partitions import PartitionId
 from raftcoord.results import MemberState
@@ -69,6 +69,7 @@ class Member(Handle):
         self.lost = waits.new_event()
         self._core = core
         ttl, fields, given = parse_member_options(options)
+        check_function("run", given["run"], awaited=False, optional=True)
         for option, call in given.items():
             check_callback(option, call, awaited=False)
         callbacks = _CallbackThread(self, given)

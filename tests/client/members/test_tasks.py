@@ -15,7 +15,7 @@ import pytest
 
 from raftcoord.client import GuardFailed, Malformed, Misused, Partition, Ring
 from raftcoord.client.aio import partitions as async_partitions
-from raftcoord.client.rings import subscription, tasks
+from raftcoord.client.rings import membership, subscription, tasks
 from raftcoord.client.rings.ranges import Range
 from raftcoord.client.rings.serving import ServedRanges, View
 from raftcoord.client.runtime import threads
@@ -23,7 +23,7 @@ from raftcoord.client.sync import rings as sync_rings
 from raftcoord.contrib import sql
 from raftcoord.errors import NotFound
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, Driver, InspectedCluster
-from tests.client.members.scenes import KEYS, SlowCallback, stays_true
+from tests.client.members.scenes import KEYS, SlowCallback, listed, stays_true
 
 NAMES = ["acme", "globex", "initech", "umbrella"]
 
@@ -253,6 +253,46 @@ def test_hanging_task_is_named_and_keeps_no_other_running(
     driver.run(scenario)
 
 
+def test_ring_shows_the_partitions_that_wait_for_a_leaving_member(
+    driver: Driver, elsewhere: Ring, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(driver: Driver) -> None:
+        member, old = await sole_worker(driver)
+        old.may_end.clear()
+        leaving, new = driver.spawn(lambda: driver.call(member.leave())), Worker()
+        await driver.until(lambda: not listed(driver.cluster))
+        assert driver.cluster.do(lambda server: server.machine.rings.handoff.waited_for("r"))
+        elsewhere.join("new", run=new.run)
+        await stays_true(driver, lambda: not new.calls)
+        old.may_end.set()
+        await driver.join(leaving)
+        await driver.until(lambda: len(new.running) == 4)
+
+    monkeypatch.setattr(tasks, "WARN_AFTER", 0.01)
+    driver.run(scenario)
+
+
+def test_member_rejoins_a_lost_ring_once_it_is_configured(
+    driver: Driver,
+    elsewhere: Ring,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def scenario(driver: Driver) -> None:
+        _, worker = await sole_worker(driver)
+        worker.may_end.clear()  # delays the rejoin
+        driver.cluster.advance(60)
+        await driver.until(lambda: len(worker.revoked) == 4 and not listed(driver.cluster))
+        driver.request_as_operator("DELETE", "/v1/rings/r")
+        worker.may_end.set()
+        await driver.until(lambda: "run= needs a ring with partitions" in caplog.text)
+        elsewhere.configure(partitions=NAMES, handoff=True)
+        await driver.until(lambda: worker.calls.total() == 8)
+
+    monkeypatch.setattr(membership, "RETRY_DELAY", 0.01)
+    driver.run(scenario)
+
+
 @pytest.mark.usefixtures("quick_restarts")
 def test_function_that_raises_or_returns_is_called_again(
     driver: Driver, caplog: pytest.LogCaptureFixture
@@ -347,6 +387,11 @@ def test_largest_list_of_names_reaches_the_client(cluster: InspectedCluster) -> 
         ring.configure(partitions=names)
         with ring.join("old"):
             assert ring.members()["old"]["partitions"] == names
+
+
+def test_partition_as_a_guard_names_the_guard_to_use(cluster: InspectedCluster) -> None:
+    with cluster.client() as client, pytest.raises(TypeError, match='"key": name'):
+        client.keys.put("k", 1, guards=[Partition("r", "acme", 9)])
 
 
 def test_fence_rejects_the_former_owner_of_that_partition_only() -> None:
