@@ -9,7 +9,6 @@ from raftcoord.client.errors import Misused
 from raftcoord.client.locks.closing import CLOSING
 from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.options import check_fields
-from raftcoord.client.rings.tasks import BasePartition
 from raftcoord.errors import Malformed
 
 Guard = BaseGrant | Mapping[str, Any]
@@ -44,8 +43,6 @@ def warn_of_none(guards: Guards | None) -> None:
 
 def _not_a_guard(guard: object) -> arguments.WrongType:
     text = f"a guard must be a grant (`with lock as grant`), not {type(guard).__name__}"
-    if isinstance(guard, BasePartition):
-        text += '; for a named partition, pass {"ring": ring, "key": name, "member": member}'
     return arguments.WrongType(text, field="guards", allowed="grants, or the API's guards")
 
 

@@ -389,11 +389,6 @@ def test_largest_list_of_names_reaches_the_client(cluster: InspectedCluster) -> 
             assert ring.members()["old"]["partitions"] == names
 
 
-def test_partition_as_a_guard_names_the_guard_to_use(cluster: InspectedCluster) -> None:
-    with cluster.client() as client, pytest.raises(TypeError, match='"key": name'):
-        client.keys.put("k", 1, guards=[Partition("r", "acme", 9)])
-
-
 def test_fence_rejects_the_former_owner_of_that_partition_only() -> None:
     with closing(sqlite3.connect(":memory:")) as db:
         sql.fence(db, Partition("r", "acme", 9))
