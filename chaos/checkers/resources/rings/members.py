@@ -35,9 +35,19 @@ def check(history: History) -> Iterator[Violation]:
         yield from _handoffs_complete(history)
         yield from _one_owner(history)
     terms = list(history.of("native.member"))
-    if len(terms) >= ENOUGH_TERMS and not any(history.of("native.own")):
-        text = f"{len(terms)} processes joined the ring, and none was assigned a key"
+    if len(terms) >= ENOUGH_TERMS and (missing := _never_owned(history)):
+        text = f"{len(terms)} processes joined the ring, and none was assigned {missing}"
         yield Violation("nothing acknowledged", text, evidence(*terms[:3]))
+
+
+def _never_owned(history: History) -> str | None:
+    """Return "a key" or "a partition" if no process has owned one."""
+    owned = {item.arguments["name"] for item in history.of("native.own")}
+    reads = (item.answer for item in history.of("native.ring") if item.ok)
+    partitions = {name for ring in reads for name in ring.get("partitions", ())}
+    if not owned - partitions:
+        return "a key"
+    return "a partition" if partitions and not owned & partitions else None
 
 
 @per_history

@@ -150,5 +150,11 @@ INVALID = {
     "handoff stuck": {"a range stays unsettled": [*writes(0, 20), moving(1), moving(18)]},
     "nothing acknowledged": {
         "no member gets a key": [JOINED, *(member(at, at + 1) for at in range(10))],
+        "no member runs a task": [
+            JOINED,
+            *(member(at, at + 1) for at in range(10)),
+            owns(0, 1, "a", 1),
+            op(20, 21, "native.ring", ring="P", answer={"partitions": ["u"], "members": []}),
+        ],
     },
 }
