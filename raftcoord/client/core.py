@@ -24,7 +24,7 @@ from raftcoord.client.locks.sweeper import Sweeper
 from raftcoord.client.locks.unconfirmed import UnconfirmedReleases
 from raftcoord.client.options import Duration, parse_request_timeout, parse_standby
 from raftcoord.client.rings.cache import RingCache
-from raftcoord.client.rings.group import Memberships
+from raftcoord.client.rings.membership import Memberships
 from raftcoord.client.runtime import waits
 from raftcoord.client.runtime.background import Background
 from raftcoord.client.runtime.clock import now

@@ -1,7 +1,7 @@
 """Consistent-hash rings, shared by the blocking and asyncio clients.
 
 - `cache`: the local copy that serves lookups.
-- `membership`, `group`: the life cycle of a member, and all members of a client.
+- `membership`: the life cycle of a member.
 - `assignments`, `records`: reads and writes of a member's state in the cluster.
 - `subscription`: the updates that `cache` and `assignments` receive.
 - `handover`: the order of a member's callbacks and blocks.
