@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from random import Random
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from chaos.simulation.judges.base import CLIENT_HOLDERS
 from chaos.simulation.programs.rings import LONGEST_BLOCK, RingProgram
+from chaos.simulation.programs.user import Task
 
 if TYPE_CHECKING:
     from raftcoord.client import AsyncMember, AsyncPartition, AsyncRing
@@ -16,14 +17,6 @@ NAMES = tuple(f"tenant-{number}" for number in range(6))
 WEIGHTS = (1.0, 1.0, 2.0)
 SHORT_CALLS = 0.2
 """Share of the calls that return or raise before their partition is revoked."""
-
-
-class Task(NamedTuple):
-    """One call of a worker's function."""
-
-    worker: str
-    session: int
-    token: int
 
 
 class PartitionWorker(RingProgram):

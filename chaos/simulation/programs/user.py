@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from random import Random
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from chaos.checkers.client_calls import PLAIN_PROMPT, PROMPT
 from chaos.simulation.clients.library import VirtualClient
@@ -15,11 +15,18 @@ from chaos.simulation.programs.reach import Reach
 
 if TYPE_CHECKING:
     from chaos.simulation.cluster.world import World
-    from chaos.simulation.programs.partitions import Task
     from raftcoord.client import AsyncMember
 
 FAR = 0.035
 """Seconds in each direction between the cluster and a client in another region."""
+
+
+class Task(NamedTuple):
+    """One call of a partition worker's function."""
+
+    worker: str
+    session: int
+    token: int
 
 
 class Scene:

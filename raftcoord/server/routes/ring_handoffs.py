@@ -3,8 +3,8 @@
 from collections import Counter
 from collections.abc import Iterator
 
-from raftcoord.hashring.partitions import partition_ids, point_of
 from raftcoord.incremental import Incremental, batches
+from raftcoord.machine.rings.layouts import partition_ids, point_of
 from raftcoord.machine.rings.ranges import Range, merged
 from raftcoord.machine.rings.segments import BUCKETS, NO_OWNER, SegmentEditor
 from raftcoord.server.context import AppContext

@@ -7,8 +7,8 @@ from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from raftcoord.hashring.partitions import Dealt, PartitionId
 from raftcoord.incremental import Incremental, batches
+from raftcoord.machine.rings.layouts import Dealt, PartitionId
 from raftcoord.machine.rings.ownership import Difference, Ownership, Piece, ownership
 from raftcoord.machine.rings.records import Member, Settings
 from raftcoord.server.context import AppContext

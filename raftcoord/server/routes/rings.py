@@ -27,8 +27,8 @@ from raftcoord.errors import (
     UnknownRing,
     VersionConflict,
 )
-from raftcoord.hashring.partitions import Dealt, Partitions
 from raftcoord.machine.rings import history
+from raftcoord.machine.rings.layouts import Dealt, Partitions
 from raftcoord.machine.rings.records import Member, MemberView, RingView
 from raftcoord.server.context import AppContext, ListQuery, ReadQuery, page, read_paced, to_response
 from raftcoord.server.gateway.outcomes import CommandResult
