@@ -7,17 +7,16 @@ import json
 import os
 import shutil
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, NoReturn
-from urllib.parse import urlencode
 
 import click
 from rich.cells import cell_len, set_cell_size
 
 from raftcoord import arguments, cluster_name
 from raftcoord.client import Client
-from raftcoord.client.extensions import request
+from raftcoord.client.extensions import each_page, request
 from raftcoord.client.locks import owners
 from raftcoord.client.transport import addresses
 from raftcoord.client.transport.addresses import DEFAULT
@@ -301,14 +300,3 @@ def _text(value: object) -> str:
 def pages(client: Client, name: str, **query: str | None) -> list[Any]:
     """Fetch all pages of an API list and return their entries."""
     return [entry for page in each_page(client, name, **query) for entry in page]
-
-
-def each_page(client: Client, name: str, **query: str | None) -> Iterator[list[Any]]:
-    """Yield the entries of each page of an API list."""
-    parameters: dict[str, Any] = {word: value for word, value in query.items() if value}
-    while True:
-        page = get(client, f"/v1/{name}?{urlencode({'limit': 1000, **parameters})}")
-        yield page[name]
-        if page["next"] is None:
-            return
-        parameters["after"] = page["next"]

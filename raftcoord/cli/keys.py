@@ -15,7 +15,6 @@ from msgspec.json import encode
 from raftcoord.cli.common import (
     AS_JSON,
     duration,
-    each_page,
     echo,
     echo_json,
     get,
@@ -27,6 +26,7 @@ from raftcoord.cli.common import (
 from raftcoord.cli.key_values import FORMATS, as_line, from_argument, from_file, print_value
 from raftcoord.cli.prefixes import narrow, suggesting
 from raftcoord.client import Client
+from raftcoord.client.extensions import each_page
 from raftcoord.client.keys.values import MAX_TTL, MIN_TTL, KeyEntry, entry_of, parse_key
 from raftcoord.errors import Malformed, NotFound, UnknownKey
 

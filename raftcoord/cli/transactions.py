@@ -17,7 +17,6 @@ from rich.cells import cell_len
 
 from raftcoord.cli.common import (
     AS_JSON,
-    each_page,
     echo_json,
     get,
     getter,
@@ -30,7 +29,7 @@ from raftcoord.cli.common import (
 from raftcoord.cli.databases.recover import recover
 from raftcoord.cli.prefixes import narrow, readable_entries, readable_prefixes
 from raftcoord.client import Client
-from raftcoord.client.extensions import request, request_in_background, run_in_background
+from raftcoord.client.extensions import each_page, request, request_in_background, run_in_background
 from raftcoord.errors import (
     Forgotten,
     Malformed,

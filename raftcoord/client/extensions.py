@@ -4,9 +4,10 @@ They use these functions instead of a client's private attributes, so that `Core
 them. This module is not part of the public API.
 """
 
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterator
 from concurrent.futures import Future
 from typing import Any, NamedTuple, TypeVar
+from urllib.parse import urlencode
 from weakref import WeakSet
 
 from raftcoord.client.aio.client import AsyncClient
@@ -40,6 +41,27 @@ def settings_of(client: Client | AsyncClient) -> Settings:
 def request(client: Client, method: str, target: str, body: Any = None, **options: Any) -> Response:
     """Send a request and block. For options and errors, see `ClusterConnection.request`."""
     return client._core.request(method, target, body, **options)
+
+
+async def request_with_either(
+    client: Client | AsyncClient, method: str, target: str, body: Any = None, **options: Any
+) -> Response:
+    """Send a request like `request`. With a `Client`, the coroutine blocks and never suspends."""
+    if isinstance(client, AsyncClient):
+        return await client._binding.connection.request(method, target, body, **options)
+    return request(client, method, target, body, **options)
+
+
+def each_page(client: Client, name: str, **query: str | None) -> Iterator[list[Any]]:
+    """Yield the entries of each page of an API list."""
+    parameters: dict[str, Any] = {word: value for word, value in query.items() if value}
+    while True:
+        target = f"/v1/{name}?{urlencode({'limit': 1000, **parameters})}"
+        page = request(client, "GET", target).value
+        yield page[name]
+        if page["next"] is None:
+            return
+        parameters["after"] = page["next"]
 
 
 def run_in_background(client: Client, coroutine: Coroutine[Any, Any, _T]) -> _T:

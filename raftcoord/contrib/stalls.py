@@ -1,5 +1,6 @@
 """A warning for blocking calls into other libraries, which cannot log while they wait."""
 
+import asyncio
 import logging
 import threading
 from collections.abc import Iterator
@@ -10,13 +11,23 @@ WARN_AFTER = 5.0
 
 
 @contextmanager
-def warn_if_blocked(log: logging.Logger, call: str, advice: str) -> Iterator[None]:
-    """Log one warning, from another thread, if the block is still running after `WARN_AFTER`."""
+def warn_if_blocked(
+    log: logging.Logger, call: str, advice: str, *, is_async: bool = False
+) -> Iterator[None]:
+    """Log one warning if the block is still running after `WARN_AFTER`.
+
+    Args:
+        is_async: the block leaves the event loop free, so the warning needs no thread.
+    """
     words = "%s has been blocked for %g s. %s", call, WARN_AFTER, advice
-    timer = threading.Timer(WARN_AFTER, log.warning, words)
-    timer.daemon = True
-    with suppress(RuntimeError):  # the call must go ahead even if no thread can start
-        timer.start()
+    timer: asyncio.TimerHandle | threading.Timer
+    if is_async:
+        timer = asyncio.get_running_loop().call_later(WARN_AFTER, log.warning, *words)
+    else:
+        timer = threading.Timer(WARN_AFTER, log.warning, words)
+        timer.daemon = True
+        with suppress(RuntimeError):  # the call must go ahead even if no thread can start
+            timer.start()
     try:
         yield
     finally:

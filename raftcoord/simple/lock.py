@@ -5,10 +5,11 @@ from types import TracebackType
 from typing import Self
 
 from raftcoord import arguments
+from raftcoord.client.runtime.coroutines import complete
 from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import NotHolder
 from raftcoord.simple.retries import LockRetries
-from raftcoord.simple.server import Server, duration, run
+from raftcoord.simple.server import Server, duration
 
 
 class DistributedLock:
@@ -53,7 +54,7 @@ class DistributedLock:
             OutcomeUnknown: several requests got no response.
             Malformed: the key or a duration is invalid.
         """
-        run(self._retries.acquire(duration("expire", self.expire)))
+        complete(self._retries.acquire(duration("expire", self.expire)))
         return True
 
     def release(self) -> None:
@@ -62,7 +63,7 @@ class DistributedLock:
         Raises:
             NotHolder: this instance does not hold the lock, or it has expired.
         """
-        run(self._retries.release())
+        complete(self._retries.release())
 
     def __enter__(self) -> Self:
         self.acquire()

@@ -9,7 +9,7 @@ import os
 import secrets
 import ssl
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -31,15 +31,6 @@ from raftcoord.simple.backoff import PROXY, TRANSIENT
 MAX_DURATION: Final = 86_400.0
 """Upper bound of `expire` and `timeout`, in seconds."""
 _T = TypeVar("_T")
-
-
-def run(coroutine: Coroutine[Any, Any, _T]) -> _T:
-    """Run a coroutine that blocks instead of suspending, without an event loop."""
-    try:
-        coroutine.send(None)
-    except StopIteration as ended:
-        return ended.value  # type: ignore[no-any-return]
-    raise AssertionError("a server blocks and never suspends")
 
 
 def duration(option: str, value: float | timedelta) -> float:

@@ -3,10 +3,11 @@
 from datetime import timedelta
 
 from raftcoord import arguments
+from raftcoord.client.runtime.coroutines import complete
 from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import NotPrepared
 from raftcoord.simple.retries import TransactionRetries
-from raftcoord.simple.server import Server, duration, run
+from raftcoord.simple.server import Server, duration
 
 
 class DistributedTransaction:
@@ -49,7 +50,7 @@ class DistributedTransaction:
             OutcomeUnknown: several requests got no response.
             Malformed: the key or a duration is invalid.
         """
-        value = run(self._retries.prepare(duration("expire", self.expire)))
+        value = complete(self._retries.prepare(duration("expire", self.expire)))
         if value is None:
             return False
         self._value = value
@@ -62,7 +63,7 @@ class DistributedTransaction:
             NotPrepared: `prepare` has not succeeded.
             TransactionDecided: the transaction was rolled back or has expired.
         """
-        run(self._retries.commit(self._prepared()))
+        complete(self._retries.commit(self._prepared()))
 
     def rollback(self) -> None:
         """Abort. If the cluster is unavailable, this fails like `prepare`.
@@ -73,7 +74,7 @@ class DistributedTransaction:
             NotPrepared: `prepare` has not succeeded.
             TransactionDecided: the transaction is committed.
         """
-        run(self._retries.rollback(self._prepared()))
+        complete(self._retries.rollback(self._prepared()))
 
     def _prepared(self) -> str:
         if self._value is None:

@@ -8,7 +8,6 @@ import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from typing import Any
-from unittest.mock import Mock, patch
 
 import psycopg
 import pytest
@@ -17,12 +16,15 @@ from click.testing import CliRunner
 from raftcoord.cli import main as cli
 from raftcoord.client import Client, Message
 from raftcoord.contrib import postgres
-from raftcoord.contrib.sql import transactions
 from raftcoord.contrib.sql.outbox import KEY_MARK
 from raftcoord.errors import GuardFailed
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.helpers import each_release_with_tables, run_released
+from tests.contrib.parts import (
+    dying_after_the_decision,
+    dying_before_the_acknowledgement,
+)
 from tests.contrib.servers import Server, programs
 from tests.project.runner import ROOT
 from tests.released import Release
@@ -118,7 +120,7 @@ class World:
 
     def abandon(self, *databases: Database) -> None:
         """Let a client die after the decision to commit."""
-        with patch.object(transactions, "_apply_decision", Mock()):
+        with dying_after_the_decision():
             self.order(*databases)
 
     def recover(self, database: Database) -> list[str]:
@@ -219,7 +221,7 @@ def test_open_connections_continue_after_a_truncate(used: World, role: str) -> N
         postgres.recover(client, recovering)
         source.do(TRUNCATE_ALL)
         assert use_every_table(used, db, token=1)
-        with patch.object(transactions, "_apply_decision", Mock()):
+        with dying_after_the_decision():
             for _ in range(2):
                 with postgres.transaction(client, {"shop": db}):
                     db.execute("insert into orders values (1)")
@@ -231,7 +233,7 @@ def test_open_connections_continue_after_a_truncate(used: World, role: str) -> N
 
 def test_a_truncate_does_not_turn_a_committed_part_into_a_damaged_one(world: World) -> None:
     with world.source.connect() as db:
-        with patch.object(transactions, "acknowledge", Mock()):
+        with dying_before_the_acknowledgement():
             with postgres.transaction(world.client, {"shop": db}):
                 pass
         world.source.do(TRUNCATE_ALL)

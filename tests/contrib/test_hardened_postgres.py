@@ -8,18 +8,20 @@ from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
 from typing import Any
-from unittest.mock import Mock, patch
+from unittest.mock import patch
 
 import psycopg
 import pytest
 
 from raftcoord.client import Client, Message
 from raftcoord.contrib import postgres
-from raftcoord.contrib.postgres import copies
-from raftcoord.contrib.sql import transactions
 from raftcoord.errors import GuardFailed
 from raftcoord.testing import MemoryCluster
 from tests.contrib.helpers import run_released
+from tests.contrib.parts import (
+    dying_after_the_decision,
+    locate,
+)
 from tests.contrib.servers import Server
 from tests.released import V0_5_0
 
@@ -77,7 +79,7 @@ def order(client: Client, db: Connection) -> None:
 
 def abandon(client: Client, db: Connection) -> None:
     """Let a client die after the decision to commit."""
-    with patch.object(transactions, "_apply_decision", Mock()):
+    with dying_after_the_decision():
         order(client, db)
 
 
@@ -117,13 +119,13 @@ def test_digests_equal_those_of_the_sql_of_0_5(
         disable_md5(db)
         db.execute("truncate raftcoord.database")
         identity = value(db, ID_OF_0_5)
-        assert copies.locate(app).database.endswith(f"/{identity[:8]}"), "`app` cannot store it"
+        assert locate(app).database.endswith(f"/{identity[:8]}"), "`app` cannot store it"
         db.execute("truncate raftcoord.branches")
         if first == "SETUP":
             db.execute(postgres.SETUP)
         order(raftcoord_client, db)
         assert value(db, "select id from raftcoord.database") == identity
-        here = copies.locate(db).server
+        here = locate(db).server
         assert here is not None
         assert here.storage == value(db, STORAGE_OF_0_5)
         assert value(db, ARRIVALS) == f"server:{here.storage}:{here.started}"
@@ -149,7 +151,7 @@ def test_version_0_5_finds_the_arrival_of_this_build(
     with connect(dsn) as db:
         db.execute("truncate raftcoord.database")
         order(raftcoord_client, db)
-        here = copies.locate(db)
+        here = locate(db)
         assert here.server is not None
         code = f"""from raftcoord.contrib.postgres import copies
     here = copies.locate(db)
@@ -160,10 +162,10 @@ def test_version_0_5_finds_the_arrival_of_this_build(
 
 def test_a_known_server_costs_one_round_trip(server: Server) -> None:
     with connect(create(server)) as db:
-        copies.locate(db)
+        locate(db)
         real = psycopg.Cursor.execute
         with patch.object(psycopg.Cursor, "execute", autospec=True, side_effect=real) as execute:
-            copies.locate(db)
+            locate(db)
         assert execute.call_count == 1
 
 

@@ -15,9 +15,9 @@ import pytest
 from raftcoord.client import Client, Message
 from raftcoord.contrib import postgres, stalls
 from raftcoord.contrib.postgres.branches import Branch
-from raftcoord.contrib.sql import transactions
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
+from tests.contrib.parts import dying_after_the_decision
 from tests.contrib.servers import TIMEOUT, USER, Bouncer, Server
 
 Connection = psycopg.Connection[Any]
@@ -69,8 +69,8 @@ class Shop:
     ) -> None:
         prepare = Branch.prepare
 
-        def prepare_and_fill(part: Branch) -> None:
-            prepare(part)
+        async def prepare_and_fill(part: Branch) -> None:
+            await prepare(part)
             self.fill_pools(*routes, writers=writers)
 
         patch.setattr(Branch, "prepare", prepare_and_fill)
@@ -178,8 +178,8 @@ def test_a_commit_that_pgbouncer_gives_up_logs_the_cause(
 def test_recovery_in_a_shared_pool_logs_why_it_is_locked_out(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, route: str
 ) -> None:
-    monkeypatch.setattr(transactions, "_apply_decision", Mock())
-    shop.transaction("directly")
+    with dying_after_the_decision():
+        shop.transaction("directly")
     shop.fill_pools(route)
     monkeypatch.setattr(stalls, "WARN_AFTER", 0.2)
     locked_out = shop.threads.submit(shop.recover, route)

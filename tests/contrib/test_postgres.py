@@ -6,7 +6,6 @@ import json
 import os
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import psycopg
@@ -16,15 +15,19 @@ from psycopg.rows import dict_row
 
 from raftcoord.cli import main as cli
 from raftcoord.client import Client, Misused
-from raftcoord.contrib.postgres import branches, recover, transaction
-from raftcoord.contrib.postgres.branches import Branch
-from raftcoord.contrib.postgres.databases import make_ready
+from raftcoord.contrib.postgres import recover, transaction
+from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg
+from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.identity import gid_of, prefix_of
 from raftcoord.errors import (
     Malformed,
     TransactionDecided,
 )
 from raftcoord.testing import MemoryCluster
+from tests.contrib.parts import (
+    Branch,
+    make_ready,
+)
 from tests.contrib.servers import Server, programs
 from tests.project.leftovers import unfinished
 from tests.project.reader import Reader, code_blocks, examples
@@ -99,14 +102,12 @@ def test_a_swallowed_sql_error_rolls_back_everywhere(bank: Bank) -> None:
     assert (bank.amounts(), bank.prepared()) == ([100, 100], [])
 
 
-def test_a_rollback_reply_to_prepare_is_an_error(
-    bank: Bank, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_rollback_reply_to_prepare_is_an_error(bank: Bank) -> None:
     """In a failed transaction, PREPARE TRANSACTION returns ROLLBACK instead of an error."""
-    cursor = SimpleNamespace(fetchone=lambda: ("", ""), statusmessage="ROLLBACK")
-    monkeypatch.setattr(branches, "run", lambda *_: cursor)
+    with pytest.raises(psycopg.errors.DivisionByZero):
+        bank.east.execute("select 1 / 0")
     with pytest.raises(TransactionDecided, match="the database replied ROLLBACK"):
-        Branch(bank.east, "a name").prepare()
+        complete(Psycopg(bank.east).prepare_part("a name"))
 
 
 def test_the_documented_examples_run(

@@ -12,11 +12,14 @@ from sqlalchemy.orm import Session
 
 from raftcoord.client import Client, Misused
 from raftcoord.contrib.postgres import branch, recover, transaction
-from raftcoord.contrib.postgres.branches import Branch
-from raftcoord.contrib.postgres.databases import NotReplicated, make_ready
+from raftcoord.contrib.postgres.databases import NotReplicated
 from raftcoord.contrib.sql.identity import gid_of, prefix_of
 from raftcoord.errors import Malformed
 from tests.contrib.helpers import absent_standby
+from tests.contrib.parts import (
+    Branch,
+    make_ready,
+)
 from tests.contrib.servers import Bouncer, Server
 
 Connection = psycopg.Connection
@@ -209,7 +212,7 @@ def test_a_session_of_sqlalchemy_is_explained(raftcoord_client: Client) -> None:
 def test_asynchronous_connections_are_explained(server: Server, raftcoord_client: Client) -> None:
     async def use() -> None:
         async with await psycopg.AsyncConnection.connect(server.dsn) as connection:
-            with pytest.raises(Malformed, match="run the block in a thread"):
+            with pytest.raises(Malformed, match="use async_transaction"):
                 with transaction(raftcoord_client, {"notes": connection}):
                     pass
 

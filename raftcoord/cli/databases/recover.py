@@ -132,24 +132,37 @@ def _runs(
     from raftcoord.contrib import sql
     from raftcoord.contrib.sql import recovery
 
-    options = {} if follow_every is None else {"wait": POLL}  # a slow receiver must delay no others
     with database.connect() as connection:
+        if follow_every is None:
+            yield _explained(sql.recover(client, connection, prefix=prefix), connection)
+            return
+        jobs = recovery.Recovery(client, connection, prefix)
         reported: set[Part] = set()
         while True:
-            found = sql.recover(client, connection, prefix=prefix, **options)
-            news = [part for part in found if part not in reported]
-            reported, reasons = set(found), recovery.rejections(connection)
-            for part in news:
-                if part.gid in reasons:
-                    warn(f"{part.gid} is rejected: {reasons[part.gid]}")
-            yield news
-            if follow_every is None:
-                return
+            found = jobs.run(POLL)  # a slow receiver must delay no others
+            yield _explained([part for part in found if part not in reported], connection)
+            reported = set(found)
+            if jobs.refusal is not None:
+                warn(str(jobs.refusal))
             end = time.monotonic() + follow_every
             while time.monotonic() < end:
                 if database.is_replaced():
                     return
-                if sent := recovery.deliver(client, connection, POLL):
+                if sent := jobs.deliver(POLL):
                     yield sent
-                else:
+                # Also after a delivery, or steady traffic would keep every old row.
+                if not jobs.clean_up() and not sent:
                     time.sleep(POLL)
+            if jobs.refusal is not None:
+                return  # only a new connection gets a privilege that was granted meanwhile
+
+
+def _explained(found: list[Part], connection: object) -> list[Part]:
+    """Print the reason for each rejected row, and return the results."""
+    from raftcoord.contrib.sql import recovery
+
+    reasons = recovery.rejections(connection)
+    for part in found:
+        if part.gid in reasons:
+            warn(f"{part.gid} is rejected: {reasons[part.gid]}")
+    return found

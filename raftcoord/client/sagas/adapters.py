@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from raftcoord.client.aio.client import AsyncClient
 from raftcoord.client.runtime import threads, waits
 from raftcoord.client.runtime.callables import ensure_finished
+from raftcoord.client.runtime.coroutines import complete
 from raftcoord.client.sagas.messages import Message
 from raftcoord.client.sync.client import Client
 from raftcoord.client.transport.cluster import ClusterConnection
@@ -36,11 +37,7 @@ class BlockingAdapter:
 
     def execute(self, coroutine: Coroutine[Any, Any, T]) -> Any:
         """Return what the client's user expects: the result, or for asyncio the coroutine."""
-        try:
-            coroutine.send(None)
-        except StopIteration as end:
-            return end.value
-        raise AssertionError("a coroutine of the blocking client has suspended")
+        return complete(coroutine)
 
     async def request(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine that uses `connection`."""

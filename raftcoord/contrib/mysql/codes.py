@@ -14,6 +14,8 @@ DEADLOCK: Final = 1213
 NOT_SUPPORTED: Final = 1235
 NO_SAVEPOINT: Final = 1305
 UNKNOWN_XID: Final = 1397
+XA_STATE: Final = 1399
+"""The statement is not allowed in the present state of a two-phase transaction."""
 XA_FAILED: Final = 1401
 DUPLICATE_XID: Final = 1440
 XA_ROLLED_BACK: Final = (1402, 1613, 1614)

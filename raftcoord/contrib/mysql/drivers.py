@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from typing import Any, ClassVar
 
+from raftcoord.contrib.mysql.codes import code_of
 from raftcoord.contrib.mysql.sessions import MySql
 from raftcoord.contrib.mysql.xa import MySqlRecords, XaParts
 from raftcoord.contrib.sql.operations.parts import Parts
@@ -24,10 +25,10 @@ class _Common(MySql):
         return sys.modules[self.package]
 
     def parts(self) -> Parts:
-        return XaParts(self, self._package.Error)
+        return XaParts(self)
 
     def records(self) -> Records:
-        return MySqlRecords(self, self._package.Error)
+        return MySqlRecords(self)
 
 
 class _Blocking(_Common):
@@ -74,6 +75,11 @@ class Connector(_Blocking):
     def _is_closed(self) -> bool:
         return False  # is_connected() would cost a round trip, and cursor() calls it anyway
 
+    def _is_lost(self, error: Exception) -> bool:
+        # The error of cursor() has no number.
+        is_unnumbered = isinstance(error, self._package.OperationalError) and code_of(error) == -1
+        return is_unnumbered or super()._is_lost(error)
+
     async def _close(self) -> None:
         self.connection.disconnect()
 
@@ -81,19 +87,15 @@ class Connector(_Blocking):
 class PooledConnector(Connector):
     """A connection from mysql-connector's pool."""
 
-    @property
-    def _has_orm(self) -> bool:
-        return self.wrapper is not None or self.django is not None
-
-    async def disconnect(self) -> None:
+    async def disconnect(self, *, is_lost: bool = False) -> None:
         # An ORM only returns the connection to the pool, whose reset would strand a prepared part.
-        if self._has_orm and not self._is_disconnected:
+        if self.orm.is_present and not self._is_disconnected:
             self._replace_session()
-        await super().disconnect()
+        await super().disconnect(is_lost=is_lost)
 
     async def abandon(self) -> None:
         await super().abandon()
-        if not self._has_orm:
+        if not self.orm.is_present:
             self._replace_session()
 
     def _replace_session(self) -> None:
@@ -112,10 +114,6 @@ class _Asynchronous(_Common):
 
     async def _close(self) -> None:
         self.connection.close()
-
-    async def discard_if_closed(self) -> None:
-        if self._is_closed():
-            await self.disconnect()
 
 
 class Aiomysql(_Asynchronous):

@@ -18,31 +18,31 @@ the marker still reveals the stranded part, and recovery does not acknowledge it
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
 from raftcoord.contrib.mysql.sessions import MySql
-from raftcoord.contrib.sql.blocking import complete, entered
+from raftcoord.contrib.sql.blocking import scope
 
 DELAY: Final = 0.25
 """Seconds for an ending session to release its transaction."""
 
 
-@contextmanager
-def held(db: MySql, xid: str) -> Iterator[None]:
+@scope
+async def held(db: MySql, xid: str) -> AsyncIterator[None]:
     """Enclose the life of a part on its client's connection."""
     if db.release.product == "MySQL":
-        with entered(db.changed(xa_detach_on_prepare=1)):
+        async with db.changed(xa_detach_on_prepare=1):
             yield
         return
     # Only another attempt at the same part can have the lock, and then XA START fails.
-    complete(db.run("do get_lock(%s, 0)", xid))
+    await db.run("do get_lock(%s, 0)", xid)
     try:
         yield
     finally:
         with suppress(Exception):  # a lost connection has released it
-            complete(db.run("do release_lock(%s)", xid))
+            await db.run("do release_lock(%s)", xid)
 
 
 class Handover:
@@ -52,23 +52,23 @@ class Handover:
         listed: returns the xids of the prepared parts.
     """
 
-    def __init__(self, db: MySql, listed: Callable[[], Iterable[str]]) -> None:
+    def __init__(self, db: MySql, listed: Callable[[], Awaitable[Iterable[str]]]) -> None:
         self._db = db
         self._listed = listed
         self._released: set[str] = set()
 
-    def is_complete(self, xid: str) -> bool:
+    async def is_complete(self, xid: str) -> bool:
         """Return whether another session can safely finish a part. It may wait for `DELAY`."""
         if self._db.release.product == "MySQL":
             return True
-        if xid not in self._released and self._is_free(xid):
+        if xid not in self._released and await self._is_free(xid):
             # One delay serves all the parts that a crash has left.
-            free = set(filter(self._is_free, self._listed()))
+            free = {each for each in await self._listed() if await self._is_free(each)}
             if xid in free:
                 # In the server: a delay here would also pass while the server is suspended.
-                complete(self._db.run("do sleep(%s)", DELAY))
+                await self._db.run("do sleep(%s)", DELAY)
                 self._released |= free
         return xid in self._released
 
-    def _is_free(self, xid: str) -> bool:
-        return complete(self._db.run("select is_free_lock(%s)", xid)) == [(1,)]
+    async def _is_free(self, xid: str) -> bool:
+        return await self._db.run("select is_free_lock(%s)", xid) == [(1,)]

@@ -33,18 +33,24 @@ class Release(NamedTuple):
     def settings_query(self) -> str:
         """The query for `Settings`. It begins no transaction, and takes no snapshot."""
         is_old = self.product == "MariaDB" and self.version < (11, 1)
+        own = "@@session.xa_detach_on_prepare, 0, 0"
+        if self.product == "MariaDB":
+            own = "0, @@session.idle_transaction_timeout, @@session.idle_write_transaction_timeout"
         return (
             "select database(), @@global.read_only,"
             f" @@session.{'tx_read_only' if is_old else 'transaction_read_only'},"
             " @@global.innodb_flush_log_at_trx_commit, @@global.log_bin, @@global.sync_binlog,"
             " @@session.autocommit, @@session.innodb_lock_wait_timeout,"
             " @@session.lock_wait_timeout, @@session.wait_timeout,"
-            f" {'@@session.xa_detach_on_prepare' if self.product == 'MySQL' else 0}"
+            f" {own}"
         )
 
 
 class Settings(NamedTuple):
-    """The variables of a session that can change at any time. The names are the server's."""
+    """The variables of a session that can change at any time. The names are the server's.
+
+    A variable that the product lacks is 0.
+    """
 
     database: str | None
     read_only: int | str
@@ -57,6 +63,8 @@ class Settings(NamedTuple):
     lock_wait_timeout: int
     wait_timeout: int
     xa_detach_on_prepare: int
+    idle_transaction_timeout: int
+    idle_write_transaction_timeout: int
 
     def check(self) -> None:
         """Raise Misused, with advice, unless the session can commit durably."""

@@ -20,15 +20,16 @@ from raftcoord.contrib.mysql.codes import code_of
 from raftcoord.contrib.mysql.servers import Release, Settings
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import (
+    STEP_ENDS_ITSELF,
     Barrier,
     Discard,
     Fence,
+    Outgoing,
     Progress,
     Rows,
     unusable,
 )
 from raftcoord.contrib.sql.operations.portable import Portable, old_snapshot
-from raftcoord.contrib.sql.orms.wrappers import forbid_ending
 
 log = logging.getLogger("raftcoord.mysql")
 
@@ -39,6 +40,11 @@ _APPLIER_IS_RUNNING: Final = 11
 _BLOCKED: Final = (
     "The statement waited for another transaction, or for a prepared part that needs `raftcoord tx"
     " recover`. To end the transactions of frozen clients, lower their wait_timeout"
+)
+_OLD_ORDER: Final = (
+    "another sender has used this order since the transaction's first read, which MariaDB rejects"
+    " with innodb_snapshot_isolation: roll the transaction back, and retry it. To avoid this, send"
+    " before the first query, or use the isolation level READ COMMITTED"
 )
 _checked: WeakKeyDictionary[Any, Release] = WeakKeyDictionary()
 """The connections whose server has passed `check`."""
@@ -70,29 +76,27 @@ class MySql(Portable):
 
     release: Release
     settings: Settings
-    _is_disconnected = False
 
     @abstractmethod
     async def _execute(self, statement: str) -> Sequence[Sequence[object]]:
         """Return the rows of a statement, whatever class of cursor the user has configured."""
 
-    @abstractmethod
-    def _is_closed(self) -> bool:
-        """Return whether the driver knows the connection to be closed."""
-
-    @abstractmethod
-    async def _close(self) -> None:
-        """End the server's session, so that the user can still call close()."""
+    def _is_lost(self, error: Exception) -> bool:
+        """Return whether a statement has failed because the connection has ended."""
+        return code_of(error) in codes.CONNECTION_LOST or self._is_closed()
 
     async def run(self, query: str, *values: str | float | None) -> Rows:
         if self._is_disconnected or self._is_closed():
+            await self.discard_if_closed()
             raise unusable("closed")
         try:
             rows = await self._execute(query % tuple(map(_literal, values)) if values else query)
-        except BaseException as error:
-            # After an interruption, the next statement could read the response to this one.
-            if not isinstance(error, Exception) or code_of(error) in codes.CONNECTION_LOST:
-                await self.disconnect()
+        except Exception as error:
+            if self._is_lost(error):
+                await self.disconnect(is_lost=True)
+            raise
+        except BaseException:
+            await self.disconnect()  # the next statement could read the response to this one
             raise
         return [tuple(map(_as_text, row)) for row in rows]
 
@@ -104,21 +108,6 @@ class MySql(Portable):
             if code_of(error) not in failures:
                 raise
             return None
-
-    async def disconnect(self) -> None:
-        """Close a connection whose state is unknown. An ORM opens a new one at its next use."""
-        if self._is_disconnected:
-            return
-        self._is_disconnected = True
-        with suppress(Exception):
-            if self.wrapper is not None and not self.wrapper.closed:
-                await self.call(self.wrapper.invalidate)
-            elif self.django is not None:
-                hooks = self.django.run_on_commit  # they are due if the cluster has decided
-                self.django.close()
-                self.django.run_on_commit = hooks
-            else:
-                await self._close()
 
     async def abandon(self) -> None:
         """Disconnect from a part of a two-phase transaction, so that recovery can finish it."""
@@ -166,7 +155,7 @@ class MySql(Portable):
         """Do the same as `check`, and raise Misused if the connection has a transaction."""
         await self.check()
         if await self.in_transaction():
-            raise unusable("in-transaction")
+            raise self.busy()
 
     async def check_for_recovery(self) -> None:
         _checked.pop(self.connection, None)  # its connection lasts for months
@@ -228,6 +217,24 @@ class MySql(Portable):
             await self.run("start transaction")
             yield
 
+    @scope
+    async def keeping_level(self) -> AsyncIterator[None]:
+        """Commit the block's statements without using up a pending SET TRANSACTION.
+
+        No variable shows such an isolation level, and it ends with the next COMMIT or ROLLBACK.
+        Turning autocommit on commits too, but leaves it for the user's transaction.
+        """
+        await self.run("set autocommit = 0")
+        try:
+            yield
+            await self.run("set autocommit = 1")
+        except BaseException:
+            await self._clean_up(f"rollback {_END}")
+            await self._clean_up(f"set autocommit = {self.settings.autocommit}")
+            raise
+        if not self.settings.autocommit:
+            await self.run("set autocommit = 0")
+
     @contextmanager
     def explaining(self) -> Iterator[None]:
         try:
@@ -288,17 +295,35 @@ class MySql(Portable):
             raise Misused(autocommit_text, reason="autocommit")
 
     async def abort_transaction(self) -> None:
-        await self.run(f"rollback {_END}")
-        await self.run("start transaction read only")
+        # In a two-phase transaction, this fails. Its part cannot be prepared without `BLOCK`.
+        if await self.attempt([codes.XA_STATE], f"rollback {_END}") is not None:
+            await self.run("start transaction read only")
 
     async def store_tokens(self, fences: Sequence[Fence]) -> None:
-        try:
+        async with self._requiring_latest(old_snapshot()):
             await super().store_tokens(fences)
+
+    async def add(self, row: Outgoing) -> None:
+        async with self._requiring_latest(Misused(_OLD_ORDER, reason="snapshot")):
+            await super().add(row)
+
+    @scope
+    async def _requiring_latest(self, refusal: Misused) -> AsyncIterator[None]:
+        """Abort and raise the refusal if MariaDB finds a row to lock newer than the snapshot."""
+        try:
+            yield
         except Exception as error:
             if code_of(error) != codes.RECORD_CHANGED:
                 raise
-            await (self.abort() if await self.in_transaction() else self.abort_without_savepoints())
-            raise old_snapshot() from error
+            await (self.abort() if await self._is_intact() else self.abort_without_savepoints())
+            raise refusal from error
+
+    async def _is_intact(self) -> bool:
+        """Return whether MariaDB has kept the transaction after an error, as older versions do."""
+        # Not `in_transaction`: a two-phase transaction stays open after its work is rolled back.
+        return await self.in_transaction() and (
+            await self.attempt([codes.XA_STATE], "savepoint raftcoord_intact") is not None
+        )
 
     @scope
     async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:
@@ -310,7 +335,7 @@ class MySql(Portable):
     async def transaction(self) -> AsyncIterator[None]:
         # Not BEGIN: after a deadlock, each later statement of the block would commit by itself.
         async with self.changed(autocommit=0), self._ending():
-            with forbid_ending(self.wrapper):
+            with self.orm.forbid_ending(STEP_ENDS_ITSELF):
                 yield
 
     async def lock_step(self, barrier: Barrier, expires_in: float | None) -> Progress | None:
@@ -330,6 +355,9 @@ class MySql(Portable):
     @scope
     async def around_block(self) -> AsyncIterator[None]:
         """Undo a USE of the block. Explain a timeout, and a refusal's incomplete rollback."""
+        if self.orm.is_present:  # its begin hook may have chosen the database of the barrier row
+            ((database,),) = await self.run("select database()")
+            self.settings = self.settings._replace(database=database)
         try:
             yield
         except BaseException as error:

@@ -1,11 +1,11 @@
 """PostgreSQL's operations for `raftcoord.contrib.sql`, whose functions can be imported here too.
 
 - `drivers`: psycopg, psycopg2 and asyncpg, with the operations of steps, the outbox and fences.
-- `two_phase`, `parts`, `branches`: two-phase commit, by `PREPARE TRANSACTION`.
+- `preparing`, `parts`, `branches`: two-phase commit, by `PREPARE TRANSACTION`.
 - `timeouts`: a transaction's timeout as a limit on its statements.
 - `blockers`: the prepared part behind which a statement has timed out.
-- `records`, `relay`: recovery's operations on the outbox and on old steps.
-- `databases`, `schema`: connection checks and the tables.
+- `recovering`, `records`, `relay`, `databases`: recovery of the outbox and of old steps.
+- `schema`: the tables.
 - `copies`: which parts belong to a database, and which to a copy of it.
 """
 
@@ -24,6 +24,7 @@ from raftcoord.contrib.sql import (
     async_saga,
     async_send,
     async_step,
+    async_transaction,
     branch,
     fence,
     participant,
@@ -50,6 +51,7 @@ __all__ = [
     "async_saga",
     "async_send",
     "async_step",
+    "async_transaction",
     "branch",
     "fence",
     "participant",

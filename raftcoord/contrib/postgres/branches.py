@@ -5,114 +5,108 @@ Source: PostgreSQL's documentation of PREPARE TRANSACTION, COMMIT PREPARED and R
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import timedelta
-
-import psycopg
-from psycopg import errors, sql
-from psycopg.pq import TransactionStatus
+from typing import Final
 
 from raftcoord.client import Misused
 from raftcoord.contrib.postgres import blockers, timeouts
-from raftcoord.contrib.postgres.databases import (
-    explain_stall,
-    log,
-    read_alone,
-    read_only,
-    run_alone,
-)
-from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, Psycopg, replicated, run
+from raftcoord.contrib.postgres.preparing import Preparing, log
 from raftcoord.contrib.postgres.schema import SHOW_WARNINGS
-from raftcoord.contrib.sql.blocking import complete
+from raftcoord.contrib.postgres.timeouts import sqlstate
 from raftcoord.contrib.sql.operations import parts
 from raftcoord.contrib.sql.operations.parts import Damaged
-from raftcoord.errors import TransactionDecided
+
+_FEATURE_NOT_SUPPORTED: Final = "0A000"
+_UNDEFINED_OBJECT: Final = "42704"
+
+
+def read_only(name: str) -> Misused:
+    """Return the error for a database that accepts no writes."""
+    text = (
+        f"transactions in {name} are read-only: connect to the primary, and switch"
+        " default_transaction_read_only off"
+    )
+    return Misused(text, reason="read-only")
 
 
 class Branch(parts.Branch):
     """One part, from its first statement to its commit or rollback.
 
     Args:
-        connection: checked by `make_ready`. Its user must not end the transaction.
+        db: checked by `Parts.check`. Its user must not end the transaction.
         expires_in: seconds for which the decision may be pending. The marker ages from then on.
     """
 
-    errors = (psycopg.Error,)
     log = log
 
-    def __init__(self, connection: Connection, gid: str, expires_in: float = 0.0) -> None:
-        self._expires_in = expires_in
-        self.connection = connection
+    def __init__(self, db: Preparing, gid: str, expires_in: float = 0.0) -> None:
         self.gid = gid
+        self._db = db
+        self._expires_in = expires_in
+        self._is_on_connection = False
         self._may_be_prepared = False
-        self._autocommit = connection.autocommit
         self._users = "", ""
 
-    def begin(self, deadline: float = math.inf) -> None:
+    async def begin(self, deadline: float) -> None:
         """Begin the database's transaction, and mark it so that `prepare` recognizes it.
-
-        Args:
-            deadline: `time.monotonic()` at the transaction's timeout.
 
         Raises Misused if the database accepts no writes.
         """
-        if self._autocommit:
-            self.connection.autocommit = False
-        self.connection.tpc_begin(self.gid)
-        cursor = run(
-            self.connection,
+        self._db.check_idle()  # an earlier participant may have the same connection
+        self._is_on_connection = True
+        await self._db.begin_part(self.gid)
+        ((_, *users, is_read_only, name, _),) = await self._db.fetch(
             "select set_config('raftcoord.gid', %s, true), session_user::text, current_user::text,"
             " current_setting('transaction_read_only') = 'on', current_database()::text,"
             f" {timeouts.limit_waits(deadline - time.monotonic())}",
             self.gid,
         )
-        ((_, *users, is_read_only, name, _),) = cursor.fetchall()
         self._users = users[0], users[1]
         if is_read_only:
-            raise Misused(read_only(name), reason="read-only")
+            raise read_only(name)
 
-    def prepare(self) -> None:
+    async def prepare(self) -> None:
         """Prepare the transaction, after which the database can still commit or roll back.
 
         Raises:
-            psycopg.Error: PREPARE failed, or an earlier statement failed and its error was caught.
+            The driver's error: PREPARE failed, or the block has caught the error of a statement.
             Misused: SQL in the block ended the transaction.
             TransactionDecided: the database rolled back without an error.
         """
-        cursor = run(
-            self.connection,
+        async with self._db.closing_if_cancelled():
+            await self._mark()
+            self._may_be_prepared = True
+            try:
+                with self._db.replicated():
+                    await self._db.prepare_part(self.gid)
+            except Exception as error:
+                if sqlstate(error) == _FEATURE_NOT_SUPPORTED:
+                    text = (
+                        f"{self.gid}: {error}. A block cannot use temporary tables, LISTEN, NOTIFY,"
+                        " exported snapshots or cursors WITH HOLD: move these before or after it"
+                    )
+                    error.args = (text,)
+                raise
+        await self._leave()
+
+    async def _mark(self) -> None:
+        """Insert the marker, as the role that has begun the part."""
+        rows = await self._db.fetch(
             "insert into raftcoord.branches (gid, at) select %s, now() + make_interval(secs => %s)"
             " where current_setting('raftcoord.gid', true) = %s"
             f" returning session_user::text, current_user::text, {SHOW_WARNINGS}",
             *(self.gid, self._expires_in, self.gid),
         )
-        row = cursor.fetchone()
-        if row is None:
+        if not rows:
             text = f"the transaction {self.gid} was ended inside its block, by a commit or rollback"
             raise Misused(text, reason="ended")
-        if row[:2] != self._users:
-            self._restore_users()
-        self._may_be_prepared = True
-        try:
-            with replicated(self.connection):
-                statement = sql.SQL("prepare transaction {}").format(sql.Literal(self.gid))
-                cursor = run(self.connection, statement)
-        except errors.FeatureNotSupported as error:
-            text = (
-                f"{self.gid}: {error}. A block cannot use temporary tables, LISTEN, NOTIFY,"
-                " exported snapshots or cursors WITH HOLD: move these before or after it"
-            )
-            error.args = (text,)
-            raise
-        if cursor.statusmessage != "PREPARE TRANSACTION":
-            text = f"{self.gid} was not prepared: the database replied {cursor.statusmessage}"
-            raise TransactionDecided(text, decision="abort", reason="branch")
-        self.leave()
+        if rows[0][:2] != self._users:
+            await self._restore_users()
 
-    def _restore_users(self) -> None:
+    async def _restore_users(self) -> None:
         """Undo SET ROLE and SET SESSION AUTHORIZATION of the block.
 
         Only the role that prepares a transaction, or a superuser, can finish it, and after PREPARE
@@ -120,8 +114,7 @@ class Branch(parts.Branch):
         the block has set for the whole session.
         """
         session_user, current_user = self._users
-        run(
-            self.connection,
+        await self._db.run(
             "select set_config('session_authorization', %s, false), set_config('role', %s, false)",
             *(session_user, "none" if current_user == session_user else current_user),
         )
@@ -132,89 +125,100 @@ class Branch(parts.Branch):
     @property
     def has_failed(self) -> bool:
         """Whether a statement has failed, and no savepoint has been rolled back since."""
-        return self.connection.pgconn.transaction_status == TransactionStatus.INERROR
+        return self._db.is_in_failed_transaction()
 
-    def explain(self, timeout: BaseException) -> str | None:
+    async def explain(self, timeout: BaseException) -> str | None:
         """Return the result of `blockers.search`. Afterwards, the part can only abort."""
-        if self.has_failed:
-            with suppress(psycopg.Error):
-                run(self.connection, "rollback and chain")  # keeps PgBouncer's server connection
-        return complete(blockers.search(Psycopg(self.connection), timeout))
+        async with self._db.closing_if_cancelled():
+            with suppress(Exception):
+                if self._db.in_transaction():
+                    await self._db.run("rollback and chain")  # keeps PgBouncer's server connection
+            return await blockers.search(self._db, timeout)
 
-    def leave(self) -> None:
-        """Make the connection usable for other work; roll back unless it is prepared."""
-        with suppress(psycopg.Error):  # the server rolls back if the connection is broken
-            self.connection.tpc_rollback()
-        if self._autocommit and not self.connection.closed:
-            self.connection.autocommit = True
-
-    def finish(self, decision: str) -> None:
-        """Commit or roll back.
-
-        Raises psycopg.Error if the database cannot do it now, and Damaged.
-        """
-        if decision == "commit":
-            commit(self.connection, self.gid)
+    async def _leave(self) -> None:
+        """Make the connection usable for other work, or close it. Roll back unless prepared."""
+        if not self._is_on_connection:
             return
-        self.leave()
-        if self._may_be_prepared:
-            roll_back(self.connection, self.gid)
+        self._is_on_connection = False
+        async with self._db.closing_if_cancelled():
+            try:
+                await self._db.leave_part()
+            except Exception:  # noqa: BLE001  # the server rolls back at a disconnect
+                await self._db.discard_if_closed()
+                await self._db.disconnect()
+
+    async def finish(self, decision: str) -> None:
+        await self._leave()
+        async with self._db.closing_if_cancelled():
+            if decision == "commit":
+                await commit(self._db, self.gid)
+            elif self._may_be_prepared:
+                await roll_back(self._db, self.gid)
+
+    async def abandon(self) -> None:
+        if self._is_on_connection:
+            await self._db.disconnect()
 
 
-def commit(connection: Connection, gid: str) -> None:
+async def commit(db: Preparing, gid: str) -> None:
     """Commit a prepared part, or do nothing if it has been committed.
 
     Raises:
         Damaged: it is neither prepared nor committed.
-        NotReplicated: it is committed, and a failover may undo that.
+        The error of `Driver.replicated`: it is committed, and a failover may undo that.
     """
     try:
-        with explain_stall(connection, f"COMMIT PREPARED of {gid}"), replicated(connection):
-            connection.tpc_commit(gid)
-    except errors.UndefinedObject:
-        if not marked(connection, [gid]):
+        with db.explain_stall(f"COMMIT PREPARED of {gid}"), db.replicated():
+            await db.end_prepared("commit", gid)
+    except Exception as error:
+        if sqlstate(error) != _UNDEFINED_OBJECT:
+            raise
+        if not await marked(db, [gid]):
             text = (
                 f"{gid} was decided to commit, but is neither prepared nor committed in"
-                f" {connection.info.dbname}: it was rolled back by hand, or lost in a failover of"
+                f" {db.names()[1]}: it was rolled back by hand, or lost in a failover of"
                 " the database without synchronous replication"
             )
             raise Damaged(text) from None
-        await_standbys(connection)  # the wait of the session that committed may have been cancelled
+        await await_standbys(db)  # the wait of the session that committed may have been cancelled
     else:
         # COMMIT PREPARED runs outside a transaction, so SET LOCAL cannot enable its warning. Behind
         # PgBouncer, SET would reach another server connection.
-        if read_alone(connection, "show client_min_messages") == ("error",):
-            await_standbys(connection)
+        if await db.read_alone("show client_min_messages") == ("error",):
+            await await_standbys(db)
 
 
-def await_standbys(connection: Connection) -> None:
+async def await_standbys(db: Preparing) -> None:
     """Wait until the synchronous standbys have all commits that are visible now.
 
-    A commit is visible earlier if its wait was cancelled. Raises NotReplicated if this wait is
-    cancelled too.
+    A commit is visible earlier if its wait was cancelled. Raises if this wait is cancelled too.
     """
-    query = f"select pg_logical_emit_message(true, 'raftcoord', ''), {SHOW_WARNINGS}"
-    with replicated(connection):
-        run_alone(connection, query)
+    query = f"select pg_logical_emit_message(true, 'raftcoord', '')::text, {SHOW_WARNINGS}"
+    with db.replicated():
+        await db.run_alone(query)
 
 
-def roll_back(connection: Connection, gid: str) -> None:
+async def roll_back(db: Preparing, gid: str) -> None:
     """Roll a prepared part back, or do nothing if it has been rolled back."""
-    with suppress(errors.UndefinedObject), explain_stall(connection, f"ROLLBACK PREPARED of {gid}"):
-        connection.tpc_rollback(gid)
+    try:
+        with db.explain_stall(f"ROLLBACK PREPARED of {gid}"):
+            await db.end_prepared("rollback", gid)
+    except Exception as error:
+        if sqlstate(error) != _UNDEFINED_OBJECT:
+            raise
 
 
-def marked(connection: Connection, gids: Iterable[str]) -> set[str]:
+async def marked(db: Preparing, gids: Iterable[str]) -> set[str]:
     """Return which of these parts have committed."""
     query = "select gid from raftcoord.branches where gid = any(%s)"
-    return {gid for (gid,) in run_alone(connection, query, list(gids))}
+    return {gid for (gid,) in await db.run_alone(query, list(gids))}
 
 
-def prepared(connection: Connection, prefix: str, older_than: timedelta | None = None) -> list[str]:
+async def prepared(db: Preparing, prefix: str, older_than: timedelta | None = None) -> list[str]:
     """Return the prepared parts in this database with this prefix, oldest first."""
     query = (
         "select gid from pg_prepared_xacts where database = current_database()"
         " and starts_with(gid, %s) and (prepared > now() - %s::interval) is not true"
         " order by prepared"
     )
-    return [gid for (gid,) in run_alone(connection, query, prefix, older_than)]
+    return [gid for (gid,) in await db.run_alone(query, prefix, older_than)]

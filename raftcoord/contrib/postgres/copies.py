@@ -27,10 +27,8 @@ from __future__ import annotations
 import hashlib
 from typing import Final, LiteralString, NamedTuple
 
-from psycopg import errors
-
-from raftcoord.contrib.postgres.databases import alone, read_alone, run_alone
-from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, run
+from raftcoord.contrib.postgres import timeouts
+from raftcoord.contrib.postgres.preparing import Preparing
 from raftcoord.contrib.postgres.schema import ID_SEED
 from raftcoord.contrib.sql.operations.parts import Location, Server
 
@@ -108,61 +106,63 @@ def _md5(data: bytes) -> str:
     return hashlib.md5(data, usedforsecurity=False).hexdigest()  # else FIPS mode rejects it
 
 
-def locate(connection: Connection) -> Location:
+async def locate(db: Preparing) -> Location:
     """Return where a database is now, and record its arrival if the server is new.
 
     It is not cached: a connection outlives a TRUNCATE and, through a pool, a failover.
     """
-    here = _Reading(*read_alone(connection, _LOCATE))
+    here = _Reading(*await db.read_alone(_LOCATE))
     if here.arrival not in here.arrivals.split():
-        _arrive(connection)
-        here = _Reading(*read_alone(connection, _LOCATE))
+        await _arrive(db)
+        here = _Reading(*await db.read_alone(_LOCATE))
     server = Server(storage=here.storage, started=here.started, time=here.time)
     return Location(f"{here.name[:20]}/{here.id[:8]}", server)
 
 
-def _arrive(connection: Connection) -> None:
+async def _arrive(db: Preparing) -> None:
     """Store a missing id and this server's row, each if the session may."""
-    with alone(connection):
-        here = _read(connection)  # again: a pool may have given this transaction another server
-        if here.stored_id is None and _is_true(connection, _MAY_INSERT, "raftcoord.database"):
-            run(connection, _STORE_ID, here.id)
-            here = _read(connection)  # the new row changes `storage`
-        if _is_true(connection, _MAY_INSERT, "raftcoord.branches"):
-            run(connection, _ARRIVE, here.arrival, _has_only_restarted(connection, here.storage))
+    async with db.alone():
+        here = await _read(db)  # again: a pool may have given this transaction another server
+        if here.stored_id is None and await _is_true(db, _MAY_INSERT, "raftcoord.database"):
+            await db.run(_STORE_ID, here.id)
+            here = await _read(db)  # the new row changes `storage`
+        if await _is_true(db, _MAY_INSERT, "raftcoord.branches"):
+            await db.run(_ARRIVE, here.arrival, await _has_only_restarted(db, here.storage))
 
 
-def _has_only_restarted(connection: Connection, storage: str) -> bool:
+async def _has_only_restarted(db: Preparing, storage: str) -> bool:
     """Return whether the database is known to have been on this server since its start.
 
     A standby starts long before it replaces its primary, and a dump is loaded into a running
     server.
     """
+    await db.run("savepoint raftcoord")
     try:
-        with connection.transaction():
-            return _is_true(connection, _HAS_ONLY_RESTARTED, storage)
-    except errors.DatabaseError as error:
-        if connection.closed or isinstance(error, errors.QueryCanceled):
+        return await _is_true(db, _HAS_ONLY_RESTARTED, storage)
+    except Exception as error:
+        if timeouts.sqlstate(error) is None or timeouts.is_timeout(error):
             raise
-        return False  # a hosted service may withhold pg_last_wal_receive_lsn()
+    # A hosted service may withhold pg_last_wal_receive_lsn().
+    await db.run("rollback to savepoint raftcoord")
+    return False
 
 
-def _read(connection: Connection) -> _Reading:
-    (row,) = run(connection, _LOCATE).fetchall()
+async def _read(db: Preparing) -> _Reading:
+    (row,) = await db.fetch(_LOCATE)
     return _Reading(*row)
 
 
-def _is_true(connection: Connection, query: LiteralString, value: str) -> bool:
-    return run(connection, query, value).fetchall() == [(True,)]
+async def _is_true(db: Preparing, query: LiteralString, value: str) -> bool:
+    return await db.fetch(query, value) == [(True,)]
 
 
-def is_own(connection: Connection, here: Location, part: Location) -> bool:
+async def is_own(db: Preparing, here: Location, part: Location) -> bool:
     """Return whether a part was prepared in this database, or in the one that it has replaced."""
     if part.database != here.database:
         return False
     if part.server is None or (here.server is not None and here.server.is_same_run(part.server)):
         return True
-    arrivals = [Server(*row) for row in run_alone(connection, _ARRIVALS)]
+    arrivals = [Server(*row) for row in await db.run_alone(_ARRIVALS)]
     earlier = [each for each in arrivals if each.time <= part.server.time]
     if not earlier or earlier[-1].is_same_run(part.server):
         return True
@@ -171,4 +171,4 @@ def is_own(connection: Connection, here: Location, part: Location) -> bool:
         return False
     # A dump was loaded after the part began, and may predate the part's server. If it has a row
     # from after that server's start, it comes from a database that ran beside it.
-    return not run_alone(connection, _HAS_ROW_BETWEEN, part.server.started, later[0].time - 1)
+    return not await db.run_alone(_HAS_ROW_BETWEEN, part.server.started, later[0].time - 1)

@@ -3,81 +3,122 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import timedelta
-from typing import Final
+from typing import Any, Final
+from weakref import WeakSet
 
-from psycopg import errors
-
+from raftcoord.client import Misused
 from raftcoord.contrib.postgres import branches, copies
-from raftcoord.contrib.postgres.databases import make_ready, run_alone
-from raftcoord.contrib.postgres.drivers.psycopg3 import Connection
-from raftcoord.contrib.sql.operations.parts import Branch, Location, Parts, Unfinished
+from raftcoord.contrib.postgres.preparing import Preparing
+from raftcoord.contrib.postgres.schema import BRANCHES
+from raftcoord.contrib.postgres.timeouts import INSUFFICIENT_PRIVILEGE, sqlstate
+from raftcoord.contrib.sql.operations.parts import Branch, Location, Parts, Unfinished, taken
 from raftcoord.errors import Malformed
 
 MAX_GID_BYTES: Final = 199
 """Longest name of a prepared transaction that PostgreSQL accepts, in bytes."""
 
-# Not starts_with(): with the C collation, it can lead to a scan of all this cluster's markers.
-_OLD_MARKERS: Final = (
-    "from raftcoord.branches where at < now() - %s::interval and strpos(gid, %s) = 1"
-)
+_READ_ONLY_TRANSACTION: Final = "25006"
+_OUTCOMES: Final = {"55000": "busy", INSUFFICIENT_PRIVILEGE: "forbidden"}
+"""The `Part.outcome` for an error of COMMIT PREPARED or ROLLBACK PREPARED."""
+
+_ready: WeakSet[Any] = WeakSet()
+"""The connections whose database has passed `check`."""
 
 
 class PostgresParts(Parts):
     """The parts in a PostgreSQL database. Their names are those in `pg_prepared_xacts`."""
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
+    def __init__(self, db: Preparing) -> None:
+        self._db = db
 
-    def check(self) -> None:
-        make_ready(self._connection)
+    async def check(self, *, create: bool = True) -> None:
+        """Check the connection and the tables. Without `create`, missing tables raise Misused."""
+        self._db.check_idle()
+        if self._db.connection not in _ready:
+            await self._set_up(create=create)
+            with suppress(TypeError):  # asyncpg's pool lends proxies without weak references
+                _ready.add(self._db.connection)
 
-    def locate(self) -> Location:
-        return copies.locate(self._connection)
+    async def _set_up(self, *, create: bool) -> None:
+        query = (
+            "select current_database()::text, current_setting('max_prepared_transactions') = '0',"
+            " to_regclass('raftcoord.database') is not null"
+        )
+        # Behind PgBouncer, the name in the connection string may be an alias.
+        ((name, is_disabled, has_schema),) = await self._db.run_alone(query)
+        if is_disabled:
+            text = (
+                f"the server of {name} does not allow prepared transactions: set"
+                " max_prepared_transactions in its postgresql.conf to the value of max_connections,"
+                " and restart it"
+            )
+            raise Misused(text, reason="max_prepared_transactions")
+        if has_schema:
+            return
+        if not create:
+            raise Misused(f"{name} has no table raftcoord.database", reason="setup")
+        try:
+            async with self._db.alone():
+                await self._db.run(BRANCHES)
+        except Exception as error:
+            if sqlstate(error) == INSUFFICIENT_PRIVILEGE:
+                text = (
+                    f"{str(error).splitlines()[0]}: let its owner or a superuser execute"
+                    f" raftcoord.contrib.postgres.SETUP in {name}"
+                )
+                raise Misused(text, reason="setup") from error
+            if sqlstate(error) == _READ_ONLY_TRANSACTION:
+                raise branches.read_only(name) from error
+            raise
 
-    def is_own(self, here: Location, part: Location) -> bool:
-        return copies.is_own(self._connection, here, part)
+    async def locate(self) -> Location:
+        return await copies.locate(self._db)
+
+    async def is_own(self, here: Location, part: Location) -> bool:
+        return await copies.is_own(self._db, here, part)
 
     def branch(self, gid: str, *, expires_in: float, wait: float) -> Branch:
         if not _fits(gid):
             participant = gid.split(":", 3)[3]
             text = f"participant name {participant} is too long: {gid} exceeds PostgreSQL's limit"
             raise Malformed(text, field="participant", allowed=f"{MAX_GID_BYTES} bytes in all")
-        return branches.Branch(self._connection, gid, expires_in)
+        return branches.Branch(self._db, gid, expires_in)
 
-    def is_taken(self, gid: str) -> bool:
-        return gid in self.prepared(gid)
+    async def check_unused(self, gid: str) -> None:
+        if gid in await self.prepared(gid):
+            raise taken(gid)
 
-    def prepared(self, prefix: str, older_than: timedelta | None = None) -> list[str]:
-        return branches.prepared(self._connection, prefix, older_than)
+    async def prepared(self, prefix: str, older_than: timedelta | None = None) -> list[str]:
+        return await branches.prepared(self._db, prefix, older_than)
 
-    def commit(self, gid: str) -> None:
+    async def commit(self, gid: str) -> None:
         with _explain_unfinished():
-            branches.commit(self._connection, gid)
+            await branches.commit(self._db, gid)
 
-    def roll_back(self, gid: str) -> None:
+    async def roll_back(self, gid: str) -> None:
         with _explain_unfinished():
-            branches.roll_back(self._connection, gid)
+            await branches.roll_back(self._db, gid)
 
-    def committed(self, gids: Collection[str]) -> set[str]:
-        done = branches.marked(self._connection, filter(_fits, gids))
+    async def committed(self, gids: Collection[str]) -> set[str]:
+        done = await branches.marked(self._db, filter(_fits, gids))
         if done:
-            branches.await_standbys(self._connection)
+            await branches.await_standbys(self._db)
         return done
 
-    def old_markers(self, prefix: str, age: timedelta, limit: int) -> list[str]:
-        query = f"select gid {_OLD_MARKERS} order by at limit %s"
-        return [gid for (gid,) in run_alone(self._connection, query, age, prefix, limit)]
+    async def old_markers(self, prefix: str, age: timedelta, limit: int) -> list[str]:
+        # Not starts_with(): with the C collation, it can lead to a scan of all this prefix's rows.
+        query = (
+            "select gid from raftcoord.branches where at < now() - %s::interval"
+            " and strpos(gid, %s) = 1 order by at limit %s"
+        )
+        return [gid for (gid,) in await self._db.run_alone(query, age, prefix, limit)]
 
-    def delete_markers(self, gids: Collection[str]) -> None:
+    async def delete_markers(self, gids: Collection[str]) -> None:
         if gids:
             query = "delete from raftcoord.branches where gid = any(%s)"
-            run_alone(self._connection, query, list(gids))
-
-    def delete_old_markers(self, prefix: str, age: timedelta, kept: Collection[str]) -> None:
-        query = f"delete {_OLD_MARKERS} and gid <> all(%s)"
-        run_alone(self._connection, query, age, prefix, list(filter(_fits, kept)))
+            await self._db.run_alone(query, list(gids))
 
 
 def _fits(gid: str) -> bool:
@@ -88,7 +129,7 @@ def _fits(gid: str) -> bool:
 def _explain_unfinished() -> Iterator[None]:
     try:
         yield
-    except errors.ObjectNotInPrerequisiteState as error:
-        raise Unfinished("busy") from error
-    except errors.InsufficientPrivilege as error:
-        raise Unfinished("forbidden") from error
+    except Exception as error:
+        if (outcome := _OUTCOMES.get(sqlstate(error) or "")) is None:
+            raise
+        raise Unfinished(outcome) from error

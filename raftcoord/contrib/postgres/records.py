@@ -13,12 +13,13 @@ from typing import Final
 
 from raftcoord.client import Client, Misused
 from raftcoord.contrib.postgres import relay, schema
-from raftcoord.contrib.postgres.databases import alone, has_table, make_ready, read_alone, run_alone
-from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, Psycopg, replicated, run
+from raftcoord.contrib.postgres.databases import alone, has_table, run_alone
+from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg, replicated, run
 from raftcoord.contrib.postgres.parts import PostgresParts
 from raftcoord.contrib.postgres.schema import DURABLE
+from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.operations.parts import Parts
-from raftcoord.contrib.sql.operations.records import CLAIM, MAX_BEHIND, First, Records, Sent
+from raftcoord.contrib.sql.operations.records import CLAIM, MAX_BEHIND, ClaimedRow, Records, Sent
 
 _IS_BEHIND: Final = """exists (
     select from raftcoord.queue other
@@ -55,13 +56,14 @@ where key = (select key from raftcoord.queue where name = %s order by place limi
 _OLD_STEPS: Final = "from raftcoord.steps where cluster = %s and at < now() - %s::interval"
 _EXPIRE_STEPS: Final = f"""
 with batch as (
-    select ctid as place, (transaction = any(%s)) = %s as is_pending {_OLD_STEPS}
+    select ctid as place, transaction {_OLD_STEPS}
     order by at limit %s for update skip locked
 ), renewed as (
     update raftcoord.steps set at = now()
-    where ctid = any(array(select place from batch where is_pending))
+    where ctid = any(array(select place from batch where transaction = any(%s)))
 )
-delete from raftcoord.steps where ctid = any(array(select place from batch where not is_pending))
+delete from raftcoord.steps
+where ctid = any(array(select place from batch where transaction = any(%s)))
 """
 
 
@@ -70,20 +72,22 @@ class PostgresRecords(Records):
 
     queue_table = "raftcoord.queue"
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
+    def __init__(self, db: Psycopg) -> None:
+        self._db = db
+        self._connection = db.connection
 
     def check(self) -> Parts | None:
+        parts = PostgresParts(self._db)
         try:
-            make_ready(self._connection, create=False)
+            complete(parts.check(create=False))
         except Misused as error:
             if error.fields["reason"] in ("max_prepared_transactions", "setup"):
                 return None
             raise
-        return PostgresParts(self._connection)
+        return parts
 
     def maintain(self) -> None:
-        if read_alone(self._connection, f"select {schema.NEEDS_REPAIR}") == (True,):
+        if complete(self._db.read_alone(f"select {schema.NEEDS_REPAIR}")) == (True,):
             run_alone(self._connection, schema.REPAIR)
 
     def relay(self, client: Client, *, rejected: bool = False) -> list[Sent]:
@@ -92,10 +96,10 @@ class PostgresRecords(Records):
     def start_delivery(self) -> float | None:
         return relay.now_if_used(self._connection, "queue")
 
-    def claim(self, start: float) -> list[First] | None:
-        with replicated(self._connection), Psycopg(self._connection).explain_rights("queue"):
+    def claim(self, start: float) -> list[ClaimedRow] | None:
+        with replicated(self._connection), self._db.explain_rights("queue"):
             rows = run_alone(self._connection, _CLAIM, CLAIM, MAX_BEHIND, start, relay.BATCH)
-        return [First(*row[1:-1]) for row in rows if not row[0]] if rows else None
+        return [ClaimedRow(*row[1:-1]) for row in rows if not row[0]] if rows else None
 
     def mark_begun(self, key: str) -> float | None:
         with replicated(self._connection):
@@ -105,12 +109,12 @@ class PostgresRecords(Records):
     def unmark_begun(self, key: str) -> None:
         run_alone(self._connection, _NOT_BEGUN, key)
 
-    def settle(self, rows: Sequence[First]) -> None:
+    def settle(self, rows: Sequence[ClaimedRow]) -> None:
         with alone(self._connection):
             for row in rows:
                 if row.is_done:
                     run(self._connection, _DELETE, row.key)
-                    run(self._connection, _WAKE_NEXT, row.name)
+                    run(self._connection, _WAKE_NEXT, row.order)
                 else:
                     values = row.pause, row.error, row.transaction, row.transaction is not None
                     run(self._connection, _POSTPONE, *values, row.key)
@@ -126,6 +130,12 @@ class PostgresRecords(Records):
         return [number for (number,) in run_alone(self._connection, query, cluster, age, limit)]
 
     def expire_steps(
-        self, cluster: str, age: timedelta, limit: int, numbers: Collection[int], *, pending: bool
+        self,
+        cluster: str,
+        age: timedelta,
+        limit: int,
+        *,
+        keep: Collection[int],
+        delete: Collection[int],
     ) -> None:
-        run_alone(self._connection, _EXPIRE_STEPS, list(numbers), pending, cluster, age, limit)
+        run_alone(self._connection, _EXPIRE_STEPS, cluster, age, limit, list(keep), list(delete))

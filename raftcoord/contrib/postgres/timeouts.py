@@ -17,7 +17,9 @@ MIN_TIMEOUT: Final = 200
 """Milliseconds that each statement gets even at the deadline, because ROLLBACK must succeed."""
 MAX_TIMEOUT: Final = 2**31 - 1
 """Most milliseconds that PostgreSQL accepts: almost 25 days, while a saga may take 30."""
-_QUERY_CANCELED, _LOCK_NOT_AVAILABLE = "57014", "55P03"
+INSUFFICIENT_PRIVILEGE: Final = "42501"
+_QUERY_CANCELED: Final = "57014"
+_LOCK_NOT_AVAILABLE: Final = "55P03"
 
 
 def lower(setting: LiteralString, seconds: float) -> LiteralString:

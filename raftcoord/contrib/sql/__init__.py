@@ -16,13 +16,16 @@ This package has the course of each function, and no SQL of any one database. Th
 
 - `transactions`, `participants`, `steps`, `outbox`, `fences`, `recovery`, `tables`: the public
   functions.
+- `two_phase`: the course of a transaction.
 - `databases`: chooses the database and the driver by the connection.
 - `operations`: what a database must supply.
 - `orms`: SQLAlchemy's and Django's connections, and their state in these transactions.
 - `delivery`: passes the outbox to the cluster.
+- `clean_up`: deletes old rows.
 - `responses`: a step's HTTP response.
 - `identity`: the cluster id in the names of prepared parts.
 - `blocking`: runs the asynchronous course on a blocking connection.
+- `cancellation`: lets a commit or a rollback end before its task is cancelled.
 """
 
 from raftcoord.contrib.sql.fences import async_fence, fence
@@ -33,7 +36,7 @@ from raftcoord.contrib.sql.recovery import Part, recover
 from raftcoord.contrib.sql.responses import StepResponse
 from raftcoord.contrib.sql.steps import Step, async_step, step
 from raftcoord.contrib.sql.tables import async_setup, setup, setup_statements
-from raftcoord.contrib.sql.transactions import Begun, branch, transaction
+from raftcoord.contrib.sql.transactions import Begun, async_transaction, branch, transaction
 
 __all__ = [
     "Begun",
@@ -47,6 +50,7 @@ __all__ = [
     "async_send",
     "async_setup",
     "async_step",
+    "async_transaction",
     "branch",
     "fence",
     "participant",

@@ -1,8 +1,8 @@
 """Runs a coroutine on a blocking connection, without an event loop.
 
-A step, a fence and a message take the same course on blocking and asynchronous connections. Two
-copies of each, for each database, would drift apart. An event loop for the blocking form fails in a
-thread that already runs one, and Django refuses queries inside a loop.
+A step, a fence, a message and a two-phase commit take the same course on blocking and asynchronous
+connections. Two copies of each, for each database, would drift apart. An event loop for the
+blocking form fails in a thread that already runs one, and Django refuses queries inside a loop.
 
 A coroutine needs a loop only when it is suspended. A blocking driver's methods are `async def`, but
 call the driver directly and never suspend. A coroutine that awaits nothing else therefore runs to
@@ -15,7 +15,7 @@ would roll back a step in the middle of its block. So these coroutines use `scop
 """
 
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -25,19 +25,12 @@ from contextlib import (
 from functools import wraps
 from typing import Any, ParamSpec, Self, TypeVar
 
+from raftcoord.client.runtime.coroutines import complete
+
+__all__ = ["awaitable", "complete", "entered", "scope"]
+
 P = ParamSpec("P")
 T = TypeVar("T")
-
-
-def complete(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that never suspends, and return its result."""
-    try:
-        coroutine.send(None)
-    except StopIteration as end:
-        result: T = end.value
-        return result
-    coroutine.close()
-    raise AssertionError("an operation on a blocking connection was suspended")
 
 
 @contextmanager

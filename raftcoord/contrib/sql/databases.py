@@ -7,11 +7,11 @@ from typing import Any, Final
 
 from raftcoord.client.runtime import imports
 from raftcoord.contrib.sql.operations.driver import Driver
-from raftcoord.contrib.sql.orms.wrappers import async_unwrap, is_django, kind_of, unwrap
+from raftcoord.contrib.sql.orms.wrappers import async_unwrap, kind_of, unwrap
 from raftcoord.errors import Malformed
 
 _BLOCKING: Final = {
-    "psycopg.Connection": "postgres.two_phase.TwoPhasePsycopg",
+    "psycopg.Connection": "postgres.recovering.RecoveringPsycopg",
     "psycopg2.extensions.connection": "postgres.drivers.psycopg2.Psycopg2",
     "pymysql.connections.Connection": "mysql.drivers.PyMySql",
     "MySQLdb.connections.Connection": "mysql.drivers.MysqlClient",
@@ -33,14 +33,15 @@ _USE_A_THREAD: Final = (
 )
 
 
-def blocking(connection: Any, *, twin: str | None = None) -> Driver:
+def blocking(connection: Any, *, twin: str | None = None, begins: bool = False) -> Driver:
     """Return the driver for a connection or an ORM's wrapper of one. Raises Malformed.
 
     Args:
         twin: the public function that takes the other kind of connection, for the error message.
+        begins: the library will begin a transaction, instead of joining the user's.
     """
     remedy = _USE_A_THREAD if twin is None else f"use {twin}"
-    found, wrapper = unwrap(connection, remedy)
+    found, orm = unwrap(connection, remedy, begins=begins)
     driver = _find(_BLOCKING, found)
     if driver is None or getattr(found, "async_", False):  # psycopg2 has a polled mode
         allowed = (
@@ -49,12 +50,12 @@ def blocking(connection: Any, *, twin: str | None = None) -> Driver:
         )
         text = f"{kind_of(connection)} is not {allowed}; for an asynchronous one, {remedy}"
         raise Malformed(text, field="databases", allowed=allowed)
-    return driver(found, wrapper, connection if is_django(connection) else None)
+    return driver(found, orm)
 
 
-async def asynchronous(connection: Any, *, twin: str) -> Driver:
+async def asynchronous(connection: Any, *, twin: str, begins: bool = False) -> Driver:
     """Do the same as `blocking` for an asynchronous connection."""
-    found, wrapper = await async_unwrap(connection)
+    found, orm = await async_unwrap(connection, begins=begins)
     driver = _find(_ASYNCHRONOUS, found)
     if driver is None:
         allowed = (
@@ -63,9 +64,7 @@ async def asynchronous(connection: Any, *, twin: str) -> Driver:
         )
         text = f"{kind_of(connection)} is not {allowed}; for a blocking one, use {twin}"
         raise Malformed(text, field="connection", allowed=allowed)
-    db = driver(found, wrapper)
-    await db.discard_if_closed()
-    return db
+    return driver(found, orm)
 
 
 def _find(drivers: dict[str, str], connection: object) -> type[Driver] | None:

@@ -13,7 +13,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from raftcoord.client import Client, extensions
-from raftcoord.contrib.sql.operations.records import First, Records, Sent
+from raftcoord.contrib.sql.operations.records import ClaimedRow, Records, Sent
 from raftcoord.errors import (
     BodyTooLarge,
     Forbidden,
@@ -65,7 +65,9 @@ def deliver(client: Client, records: Records, wait: float) -> list[Sent]:
     return sent
 
 
-def _advance(client: Client, records: Records, rows: list[First], deadline: float) -> list[Sent]:
+def _advance(
+    client: Client, records: Records, rows: list[ClaimedRow], deadline: float
+) -> list[Sent]:
     """Submit the rows that have no transaction, and find those that are done."""
     new = [row for row in rows if row.transaction is None]
     for row in rows:
@@ -80,7 +82,7 @@ def _advance(client: Client, records: Records, rows: list[First], deadline: floa
     return sent
 
 
-def _submit(client: Client, records: Records, row: First) -> Sent | None:
+def _submit(client: Client, records: Records, row: ClaimedRow) -> Sent | None:
     """Pass a row to the cluster. Return None if that rejects it, or another process was faster."""
     request = json.loads(row.arguments)
     try:
@@ -94,7 +96,7 @@ def _submit(client: Client, records: Records, row: First) -> Sent | None:
         row.error = reason(error)
     if row.transaction is None:
         return None
-    row.error, row.age, row.is_done = None, 0, row.name is None
+    row.error, row.age, row.is_done = None, 0, row.order is None
     return row.key, row.transaction, ", ".join(request["urls"])
 
 
@@ -124,7 +126,7 @@ def _begin_once(client: Client, records: Records, key: str, request: dict[str, A
         raise
 
 
-def _check(client: Client, row: First, transaction: int, wait: float) -> None:
+def _check(client: Client, row: ClaimedRow, transaction: int, wait: float) -> None:
     """Mark a row as done if the cluster will send no further request for its transaction."""
     row.error = None
     try:
@@ -135,7 +137,7 @@ def _check(client: Client, row: First, transaction: int, wait: float) -> None:
         row.error = reason(error)
 
 
-def _pause_of(row: First) -> float:
+def _pause_of(row: ClaimedRow) -> float:
     """Return the seconds until a row that is not done is due again."""
     if row.transaction is not None:
         return min(row.age / 4, MAX_POLL)

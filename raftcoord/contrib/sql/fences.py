@@ -16,7 +16,7 @@ from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.rings.tasks import BasePartition
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import complete
-from raftcoord.contrib.sql.operations.driver import Fence, FenceKind
+from raftcoord.contrib.sql.operations.driver import Driver, Fence, FenceKind
 from raftcoord.errors import Malformed
 from raftcoord.validation import fields
 
@@ -64,7 +64,7 @@ def fence(
             name has committed meanwhile. Retry the transaction.
     """
     fences = _parse(grant, name, token, kind)
-    complete(databases.blocking(connection, twin="async_fence").store_tokens(fences))
+    complete(_store(databases.blocking(connection, twin="async_fence"), fences))
 
 
 async def async_fence(
@@ -82,8 +82,12 @@ async def async_fence(
         grant, name, token, kind: as for `fence`.
     """
     fences = _parse(grant, name, token, kind)
-    db = await databases.asynchronous(connection, twin="fence")
-    await db.store_tokens(fences)
+    await _store(await databases.asynchronous(connection, twin="fence"), fences)
+
+
+async def _store(db: Driver, fences: list[Fence]) -> None:
+    async with db.reporting_loss(owns_transaction=False):
+        await db.store_tokens(fences)
 
 
 def _parse(grant: object, name: object, token: object, kind: FenceKind) -> list[Fence]:

@@ -8,11 +8,13 @@ only member of a ring. Backups contain it, so a restored cluster finishes the pa
 from __future__ import annotations
 
 import secrets
+from functools import partial
 from typing import Final
 from urllib.parse import quote
 
-from raftcoord.client import Client
-from raftcoord.client.extensions import request
+from raftcoord.client import AsyncClient, Client
+from raftcoord.client.extensions import request_with_either
+from raftcoord.contrib.sql.blocking import complete
 from raftcoord.errors import UnknownRing, VersionConflict
 
 PREFIX: Final = "raftcoord:"
@@ -22,11 +24,16 @@ _TARGET: Final = f"/v1/rings/{quote(RING, safe='')}"
 
 
 def prefix_of(client: Client) -> str:
+    """Return the result of `fetch_prefix` for a blocking client."""
+    return complete(fetch_prefix(client))
+
+
+async def fetch_prefix(client: Client | AsyncClient) -> str:
     """Return the prefix of the names of all parts that the client's cluster decides.
 
     It is not cached: a client outlives a cluster that is replaced by one of the same name.
     """
-    return f"{PREFIX}{_fetch_identity(client)}:"
+    return f"{PREFIX}{await _fetch_identity(client)}:"
 
 
 def gid_of(prefix: str, number: int, participant: str) -> str:
@@ -39,19 +46,20 @@ def is_of_cluster(gid: str, name: str) -> bool:
     return gid.split(":")[1].rpartition("-")[0] == name
 
 
-def _fetch_identity(client: Client) -> str:
+async def _fetch_identity(client: Client | AsyncClient) -> str:
+    request = partial(request_with_either, client)
     while True:
         try:
-            ring = request(client, "GET", _TARGET).value
+            ring = (await request("GET", _TARGET)).value
         except UnknownRing:
-            request(client, "PUT", _TARGET, {})
+            await request("PUT", _TARGET, {})
             continue
         if ring["members"]:
             return str(ring["members"][0]["id"])
         # The name tells operators which cluster a prepared part belongs to.
-        name = request(client, "GET", "/v1/status").value["cluster"]
+        name = (await request("GET", "/v1/status")).value["cluster"]
         identity = f"{name}-{secrets.token_hex(6)}"
         try:  # only one of several concurrent clients succeeds
-            request(client, "PUT", f"{_TARGET}/members/{identity}", {}, version=ring["version"])
+            await request("PUT", f"{_TARGET}/members/{identity}", {}, version=ring["version"])
         except VersionConflict:
             continue

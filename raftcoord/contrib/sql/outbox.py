@@ -26,7 +26,7 @@ from raftcoord.client.transactions import SAGA_TIMEOUT
 from raftcoord.commands import Ask, TransactionBounds
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import complete
-from raftcoord.contrib.sql.operations.driver import Outgoing
+from raftcoord.contrib.sql.operations.driver import Driver, Outgoing
 from raftcoord.errors import Malformed
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import body_of
@@ -73,7 +73,9 @@ def send(
 
     Raises:
         Malformed: an argument is invalid. The transaction is unaffected.
-        Misused: the connection has no transaction, tables or rights.
+        Misused: the connection has no transaction, tables or rights. With the reason `snapshot`,
+            a MariaDB transaction has read before another sender of its `order` committed, and is
+            aborted: roll it back, and retry it.
     """
     row = _message(_new_key(prefix), urls, meta, order, options)
     return _add(connection, row, twin="async_send")
@@ -168,13 +170,16 @@ async def async_saga(
 
 
 def _add(connection: Any, row: Outgoing, *, twin: str) -> str:
-    complete(databases.blocking(connection, twin=twin).add(row))
-    return row.key
+    return complete(_insert(databases.blocking(connection, twin=twin), row))
 
 
 async def _async_add(connection: Any, row: Outgoing, *, twin: str) -> str:
-    db = await databases.asynchronous(connection, twin=twin)
-    await db.add(row)
+    return await _insert(await databases.asynchronous(connection, twin=twin), row)
+
+
+async def _insert(db: Driver, row: Outgoing) -> str:
+    async with db.reporting_loss(owns_transaction=False):
+        await db.add(row)
     return row.key
 
 

@@ -6,17 +6,18 @@ rolled back. It remembers a committed one until each part is known to have commi
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager
 from datetime import timedelta
+from itertools import chain
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote
 
 from raftcoord import arguments
-from raftcoord.client import Client
+from raftcoord.client import Client, Misused
 from raftcoord.client.extensions import request
 from raftcoord.client.options import Duration
-from raftcoord.client.transactions import has_reached
-from raftcoord.contrib.sql import databases, delivery
+from raftcoord.contrib.sql import clean_up, databases, delivery
+from raftcoord.contrib.sql.blocking import complete, entered
 from raftcoord.contrib.sql.identity import PREFIX, gid_of, is_of_cluster, prefix_of
 from raftcoord.contrib.sql.operations.parts import (
     Damaged,
@@ -25,19 +26,9 @@ from raftcoord.contrib.sql.operations.parts import (
     Unfinished,
     locations_in,
 )
-from raftcoord.contrib.sql.operations.records import Records
-from raftcoord.contrib.sql.orms import begin_hooks
-from raftcoord.contrib.sql.transactions import acknowledge, acknowledge_abort
+from raftcoord.contrib.sql.two_phase.stages import acknowledge, acknowledge_abort
 from raftcoord.errors import Forbidden, Forgotten, OutcomeLost, UnknownTransaction
 
-MARKER_RETENTION: Final = timedelta(days=3)
-"""Minimum age of a marker before it is deleted. `transaction` may take a day; `branch`, which may
-take 30, dates its marker at the timeout."""
-STEP_RETENTION: Final = timedelta(days=35)
-"""Minimum time from a step's last request to the deletion of its row; exceeds every timeout."""
-STEPS_PER_RUN: Final = 10_000
-CHECKS_PER_RUN: Final = 1_000
-"""Old rows of each table that a recovery with a prefix examines. Each costs a request."""
 ORPHAN_AGE: Final = timedelta(minutes=5)
 """Age at which a part of another cluster with this cluster's name is reported. If that cluster
 were still running, it would have finished the part."""
@@ -120,87 +111,121 @@ def recover(
 
     Raises:
         The driver's error: a statement or the connection failed.
-        Misused: the connection or the database cannot be used; the message says why.
+        Misused: the connection or the database cannot be used; the message says why. If only the
+            right to list prepared parts is missing, the outbox has been delivered.
         Unavailable: the cluster could not be reached. Run the recovery again later.
     """
-    records, seconds = _records_of(connection), arguments.seconds("wait", wait)
-    prefix, parts = arguments.name("prefix", prefix), records.check()
-    found = [] if parts is None else _recover_parts(client, parts, prefix)
-    records.maintain()
-    sent = records.relay(client, rejected=True) + delivery.deliver(client, records, seconds)
-    found += [Part(*message, "sent") for message in sent]
-    _delete_old_steps(client, records, prefix)
-    return found + [Part(key, 0, "", "rejected") for key in records.rejections()]
+    seconds = arguments.seconds("wait", wait)
+    recovery = Recovery(client, connection, arguments.name("prefix", prefix))
+    found = recovery.run(seconds)
+    while recovery.clean_up():
+        found += recovery.deliver(0)
+    if recovery.refusal is not None:
+        raise recovery.refusal
+    return found
 
 
 def deliver(client: Client, connection: Any, wait: float) -> list[Part]:
     """Pass new messages and sagas to the cluster, between runs of `recover` on this connection."""
-    sent = delivery.deliver(client, _records_of(connection), wait)
-    return [Part(*message, "sent") for message in sent]
+    return Recovery(client, connection).deliver(wait)
 
 
 def rejections(connection: Any) -> dict[str, str]:
     """Return the reasons for the rows that `recover` reports as rejected, by key."""
-    return _records_of(connection).rejections()
+    db = databases.blocking(connection, begins=True)
+    with entered(db.reporting_loss(owns_transaction=True)):
+        return db.records().rejections()
 
 
-def _records_of(connection: Any) -> Records:
-    begin_hooks.connect(connection)
-    return databases.blocking(connection).records()
+class Recovery:
+    """The three jobs of `recover` on one connection, for a service that schedules them itself.
 
+    Args:
+        key_prefix: the `prefix` of `recover`.
 
-def _delete_old_steps(client: Client, records: Records, key_prefix: str) -> None:
-    """Delete old barrier rows of this cluster, unless it may still send a request for them."""
-    if not records.has_steps():
-        return
-    cluster = request(client, "GET", "/v1/status").value["cluster"]
-    # The extra hour collects rows, so that most runs need not list the transactions.
-    if not records.old_steps(cluster, STEP_RETENTION + timedelta(hours=1), 1):
-        return
-    if key_prefix:
-        numbers = records.old_steps(cluster, STEP_RETENTION, CHECKS_PER_RUN)
-        ended = _ended(client, set(numbers))
-        records.expire_steps(cluster, STEP_RETENTION, len(numbers), ended, pending=False)
-        return
-    # Open ones first: a transaction that is decided meanwhile is in a later list.
-    states = "open", "committed", "undoing", "lost"
-    pending = [record["id"] for state in states for record in _listed(client, state)]
-    records.expire_steps(cluster, STEP_RETENTION, STEPS_PER_RUN, pending, pending=True)
-
-
-def _ended(client: Client, numbers: Iterable[int]) -> list[int]:
-    """Return the transactions that are known to need no participant's rows any more.
-
-    A list with a prefix cannot tell: it lacks the transactions of other teams, which may have
-    steps or parts in the same database.
+    Attributes:
+        refusal: why the last `run` could not finish prepared parts, such as a missing privilege.
     """
-    ended = []
-    for number in numbers:
+
+    def __init__(self, client: Client, connection: Any, key_prefix: str = "") -> None:
+        self.refusal: Misused | None = None
+        self._client = client
+        self._db = databases.blocking(connection, begins=True)
+        self._records = self._db.records()
+        self._key_prefix = key_prefix
+        self._slices: Iterator[None] | None = None
+        """The rest of a clean-up. A later `run` lets it go on."""
+
+    def _reporting_loss(self) -> AbstractContextManager[None]:
+        return entered(self._db.reporting_loss(owns_transaction=True))
+
+    def run(self, wait: float) -> list[Part]:
+        """Finish the decided parts, deliver the outbox, and schedule a clean-up."""
+        client = self._client
+        records = self._records
+        with self._reporting_loss():
+            found, old_markers = self._recover_parts(records.check())
+            records.maintain()
+            sent = records.relay(client, rejected=True) + delivery.deliver(client, records, wait)
+            found += [Part(*message, "sent") for message in sent]
+            found += [Part(key, 0, "", "rejected") for key in records.rejections()]
+        if self._slices is None:
+            old_steps = clean_up.steps(client, records, self._key_prefix)
+            self._slices = chain(old_markers, clean_up.orders(records), old_steps)
+        return found
+
+    def deliver(self, wait: float) -> list[Part]:
+        """Pass new messages and sagas to the cluster."""
+        with self._reporting_loss():
+            sent = delivery.deliver(self._client, self._records, wait)
+        return [Part(*message, "sent") for message in sent]
+
+    def clean_up(self) -> bool:
+        """Delete one slice of old rows. Return whether more may be left."""
+        if self._slices is not None:
+            with self._reporting_loss():
+                for _ in self._slices:
+                    return True
+        self._slices = None
+        return False
+
+    def _recover_parts(self, parts: Parts | None) -> tuple[list[Part], Iterator[None]]:
+        """Finish the decided parts. Return all parts, and the clean-up of their markers."""
+        self.refusal = None
+        if parts is None:
+            return [], iter(())
         try:
-            if has_reached(client.transaction_state(number), "finished"):
-                ended.append(number)
-        except (Forgotten, UnknownTransaction):
-            ended.append(number)
-        except (Forbidden, OutcomeLost):
-            continue
-    return ended
+            return complete(_recover_parts(self._client, parts, self._key_prefix))
+        except Misused as error:
+            if error.fields.get("reason") != "setup":
+                raise
+            self.refusal = error  # the outbox needs other rights, and must not wait for these
+            return [], iter(())
 
 
-def _recover_parts(client: Client, parts: Parts, key_prefix: str) -> list[Part]:
+async def _recover_parts(
+    client: Client, parts: Parts, key_prefix: str
+) -> tuple[list[Part], Iterator[None]]:
     prefix = prefix_of(client)
     status = request(client, "GET", "/v1/status").value
-    ancestors = status["ancestors"]
-    found = _former_parts(parts, prefix, status)
-    for gid in parts.prepared(prefix):
+    found = await _former_parts(parts, prefix, status)
+    for gid in await parts.prepared(prefix):
         number, participant = gid.removeprefix(prefix).split(":", 1)
-        outcome = _finish(client, parts, gid, int(number), participant)
+        outcome = await _finish(client, parts, gid, int(number), participant)
         found.append(Part(gid, int(number), participant, outcome))
-    last_inherited = max((one["last_transaction"] for one in ancestors), default=0)
-    found += _reconcile(client, parts, prefix, last_inherited, key_prefix)
-    return list(dict.fromkeys(found))  # both passes find a part that was listed, but is stranded
+    last_inherited = max((one["last_transaction"] for one in status["ancestors"]), default=0)
+    here = await parts.locate()
+    waiting = _unacknowledged(client, prefix, key_prefix)
+    found += await _reconcile(client, parts, prefix, here, waiting, last_inherited)
+    if key_prefix:
+        old_markers = clean_up.ended_markers(client, parts, prefix)
+    else:
+        old_markers = clean_up.markers(parts, prefix, kept=waiting)
+    # Both passes find a part that was listed, but is stranded.
+    return list(dict.fromkeys(found)), old_markers
 
 
-def _former_parts(parts: Parts, prefix: str, status: dict[str, Any]) -> list[Part]:
+async def _former_parts(parts: Parts, prefix: str, status: dict[str, Any]) -> list[Part]:
     """Return the parts of former clusters, which this cluster has no decision for.
 
     An ancestor's part is `lost` if the backup lacks its identity. A part is `unknown` if its
@@ -210,14 +235,14 @@ def _former_parts(parts: Parts, prefix: str, status: dict[str, Any]) -> list[Par
     searches |= {one["cluster"]: ("lost", None) for one in status["ancestors"]}
     found = []
     for cluster, (outcome, age) in searches.items():
-        for gid in parts.prepared(f"{PREFIX}{cluster}-", age):
+        for gid in await parts.prepared(f"{PREFIX}{cluster}-", age):
             if is_of_cluster(gid, cluster) and not gid.startswith(prefix):
                 _, _, number, participant = gid.split(":", 3)
                 found.append(Part(gid, int(number), participant, outcome))
     return found
 
 
-def _finish(client: Client, parts: Parts, gid: str, number: int, participant: str) -> str:
+async def _finish(client: Client, parts: Parts, gid: str, number: int, participant: str) -> str:
     try:
         state: Mapping[str, Any] = client.transaction_state(number)
     except UnknownTransaction:
@@ -233,85 +258,76 @@ def _finish(client: Client, parts: Parts, gid: str, number: int, participant: st
         state = {"decision": "abort"}  # without its vote, commit was never decided
     try:
         if state["decision"] == "abort":
-            _roll_back(client, parts, gid, state, participant)
+            if await parts.is_held(gid):
+                return "busy"
+            # A rollback leaves no trace, so after a crash no recovery would acknowledge it.
+            await acknowledge_abort(client, state, participant)
+            await parts.roll_back(gid)
             return "rolled back"
         if state["decision"] is None:
             return "open"
-        parts.commit(gid)
+        await parts.commit(gid)
     except Unfinished as error:
         return str(error)
     except Damaged:
         return "committed" if _is_acked(client, number, participant) else "damaged"
-    acknowledge(client, number, participant)
+    await acknowledge(client, number, participant)
     return "committed"
 
 
-def _roll_back(
-    client: Client, parts: Parts, gid: str, state: Mapping[str, Any], participant: str
-) -> None:
-    """Roll a part back, and acknowledge the abort. Raises Unfinished."""
-    if parts.is_held_by_client:
-        parts.roll_back(gid)
-        acknowledge_abort(client, state, participant)
-    else:
-        # A rollback leaves no trace, so after a crash no recovery would acknowledge it.
-        acknowledge_abort(client, state, participant)
-        parts.roll_back(gid)
+class _Waiting(NamedTuple):
+    """A part of a committed transaction that has not been acknowledged."""
+
+    number: int
+    participant: str
+    location: Location | None
 
 
-def _reconcile(
-    client: Client,
-    parts: Parts,
-    prefix: str,
-    last_inherited: int,
-    key_prefix: str,
-) -> list[Part]:
-    """Send missing acknowledgements, delete old markers, and return committed parts that are gone.
-
-    Args:
-        last_inherited: highest transaction id of the ancestor clusters. The marker of a part that
-            was acknowledged to one of them may have been deleted.
-        key_prefix: the `prefix` of `recover`.
-    """
-    here = parts.locate()
-    # Prepared parts before markers: a part that commits meanwhile is in at least one of them.
-    waiting: dict[str, tuple[int, str, Location | None]] = {}
-    for record in _listed(client, "committed", key_prefix):
+def _unacknowledged(client: Client, prefix: str, key_prefix: str) -> dict[str, _Waiting]:
+    """Return the parts that the cluster is waiting for, in any database, by name."""
+    waiting = {}
+    for record in clean_up.listed(client, "committed", key_prefix):
         locations = locations_in(record)
         for participant, entry in record["participants"].items():
             if not entry["acked"]:
                 gid = gid_of(prefix, record["id"], participant)
-                waiting[gid] = record["id"], participant, locations.get(participant)
-    present = set(parts.prepared(prefix))
-    done = parts.committed(waiting)
-    stranded = parts.stranded(waiting.keys() - present - done)
+                waiting[gid] = _Waiting(record["id"], participant, locations.get(participant))
+    return waiting
+
+
+async def _reconcile(
+    client: Client,
+    parts: Parts,
+    prefix: str,
+    here: Location,
+    waiting: Mapping[str, _Waiting],
+    last_inherited: int,
+) -> list[Part]:
+    """Send missing acknowledgements, and return the committed parts that are gone.
+
+    Args:
+        last_inherited: highest transaction id of the ancestor clusters. The marker of a part that
+            was acknowledged to one of them may have been deleted.
+    """
+    # Prepared parts before markers: a part that commits meanwhile is in at least one of them.
+    present = set(await parts.prepared(prefix))
+    done = await parts.committed(waiting)
+    stranded = await parts.stranded(waiting.keys() - present - done)
     found = []
     for gid, (number, participant, location) in waiting.items():
         if gid in done:
-            acknowledge(client, number, participant)
+            await acknowledge(client, number, participant)
         elif gid in stranded:
             found.append(Part(gid, number, participant, "stranded"))
         elif (
             gid not in present
             and location is not None
-            and parts.is_own(here, location)
+            and await parts.is_own(here, location)
             and not _is_acked(client, number, participant)
         ):
             outcome = "lost" if number <= last_inherited else "damaged"
             found.append(Part(gid, number, participant, outcome))
-    if key_prefix:
-        _delete_ended_markers(client, parts, prefix)
-    else:
-        parts.delete_old_markers(prefix, MARKER_RETENTION, waiting)
     return found
-
-
-def _delete_ended_markers(client: Client, parts: Parts, prefix: str) -> None:
-    """Delete the old markers whose transactions are known to have ended."""
-    gids = parts.old_markers(prefix, MARKER_RETENTION, CHECKS_PER_RUN)
-    numbers = {gid: int(gid.removeprefix(prefix).partition(":")[0]) for gid in gids}
-    ended = set(_ended(client, set(numbers.values())))
-    parts.delete_markers([gid for gid, number in numbers.items() if number in ended])
 
 
 def _is_acked(client: Client, number: int, participant: str) -> bool:
@@ -321,16 +337,3 @@ def _is_acked(client: Client, number: int, participant: str) -> bool:
     except (Forgotten, UnknownTransaction):
         return True
     return participants.get(participant, {"acked": True})["acked"] is True
-
-
-def _listed(client: Client, state: str, key_prefix: str = "") -> Iterator[dict[str, Any]]:
-    """Yield the transactions in this state whose keys have the prefix."""
-    narrowed = f"&prefix={quote(key_prefix, safe='')}" if key_prefix else ""
-    after = ""
-    while True:
-        target = f"/v1/transactions?state={state}&limit=1000{narrowed}{after}"
-        page = request(client, "GET", target).value
-        yield from page["transactions"]
-        if page["next"] is None:
-            return
-        after = f"&after={page['next']}"

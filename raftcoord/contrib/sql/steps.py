@@ -19,8 +19,7 @@ from raftcoord.client.sagas import refusals
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import entered, scope
 from raftcoord.contrib.sql.operations.driver import Barrier, Discard, Driver
-from raftcoord.contrib.sql.orms import begin_hooks
-from raftcoord.contrib.sql.orms.state import Sessions, savepoint, transaction
+from raftcoord.contrib.sql.orms.state import Sessions, check_autocommit, savepoint, transaction
 from raftcoord.contrib.sql.outbox import KEY_MARK, as_stored, to_json_value
 from raftcoord.contrib.sql.responses import StepResponse
 
@@ -186,15 +185,10 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
         Misused: the connection or the block is unsuitable; the message says what to change.
         Malformed: the result is not JSON.
         The driver's error: the database failed. Respond with 500, so that the leader retries.
+            The step may have committed; the retry then finds no work.
     """
-    begin_hooks.connect(connection)
-    db = databases.blocking(connection, twin="async_step")
-    if db.django is not None and not db.django.get_autocommit():
-        text = (
-            "a step commits by itself: call it outside atomic(). A view needs @non_atomic_requests,"
-            " and a test TransactionTestCase or the fixture transactional_db"
-        )
-        raise Misused(text, reason="in-transaction")
+    db = databases.blocking(connection, twin="async_step", begins=True)
+    check_autocommit(db)
     with entered(_step(db, message)) as current:
         yield current
 
@@ -209,17 +203,31 @@ async def async_step(connection: Any, message: Message) -> AsyncIterator[Step]:
         connection: as for `async_fence`, but idle.
         message: as for `step`.
     """
-    await begin_hooks.async_connect(connection)
-    db = await databases.asynchronous(connection, twin="step")
+    db = await databases.asynchronous(connection, twin="step", begins=True)
     async with _step(db, message) as current:
         yield current
 
 
 @scope
 async def _step(db: Driver, message: Message) -> AsyncIterator[Step]:
-    """Lock the barrier row, run the block, and commit its work together with the row."""
-    barrier, current = _identify(message), None
-    async with db.stepping(message.expires_in):
+    """Lock the barrier row, run the block, and commit its work together with the row.
+
+    Each context manager must end after those below it:
+
+    - `reporting_loss`: any of the others can be the first to find the connection lost.
+    - `stepping`: its settings cannot change inside a transaction, and serve all attempts.
+    - `Sessions`: it discards the ORM's changes also if the commit fails.
+    - `replicated`: the warning about a standby arrives with the commit.
+    - `transaction`: the barrier row and the work commit together.
+    - `suppress(Discard)`: a refusal commits the barrier row without the work.
+    - `around_block`: its queries need the rollback to the savepoint after a failed statement.
+    - `savepoint`: it undoes the work, including what the sessions have flushed.
+    - `sessions.block`: it flushes only if the work is kept.
+    - `current._block`: it decides that, even if the user's code has caught the refusal.
+    """
+    barrier = _identify(message)
+    current = None
+    async with db.reporting_loss(owns_transaction=True), db.stepping(message.expires_in):
         while current is None:
             with Sessions(db) as sessions, db.replicated():
                 async with transaction(db):

@@ -6,7 +6,7 @@ from raftcoord import arguments
 from raftcoord.client.runtime import imports
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import complete
-from raftcoord.contrib.sql.orms import begin_hooks
+from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.errors import Malformed
 
 _PACKAGES: Final = {
@@ -31,15 +31,17 @@ def setup(connection: Any) -> None:
     Raises:
         Misused: creating a table would commit your transaction, or the database is unsuitable.
     """
-    begin_hooks.connect(connection)
-    complete(databases.blocking(connection, twin="async_setup").create_tables())
+    complete(_create(databases.blocking(connection, twin="async_setup", begins=True)))
 
 
 async def async_setup(connection: Any) -> None:
     """Create the tables like `setup`, on a connection as for `async_fence`."""
-    await begin_hooks.async_connect(connection)
-    db = await databases.asynchronous(connection, twin="setup")
-    await db.create_tables()
+    await _create(await databases.asynchronous(connection, twin="setup", begins=True))
+
+
+async def _create(db: Driver) -> None:
+    async with db.reporting_loss(owns_transaction=False):
+        await db.create_tables()
 
 
 def setup_statements(database: str) -> list[str]:

@@ -28,11 +28,6 @@ class Aiosqlite(Sqlite):
     def _is_closed(self) -> bool:
         return self.connection._connection is None or not self.connection._running
 
-    async def discard_if_closed(self) -> None:
-        # In SQLAlchemy 2.0, a second cancellation can interrupt the invalidation after the first.
-        if self.wrapper is not None and not self.wrapper.closed and self._is_closed():
-            await self.call(self.wrapper.invalidate)
-
     async def _use(self, function: Callable[[sqlite3.Connection], T]) -> T:
         # Its public interface lacks `autocommit`, and before version 0.22 the authorizer.
         if self._is_closed():

@@ -15,19 +15,22 @@ import sqlite3
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from functools import partial
-from typing import Any, Final, TypeVar
-from weakref import WeakSet
+from dataclasses import dataclass, field
+from typing import Final, TypeVar
 
 from raftcoord.client import Misused
 from raftcoord.contrib.sql.blocking import scope
-from raftcoord.contrib.sql.operations.driver import Barrier, Progress, Rows, unusable
+from raftcoord.contrib.sql.operations.driver import (
+    STEP_ENDS_ITSELF,
+    Barrier,
+    Progress,
+    Rows,
+    unusable,
+)
 from raftcoord.contrib.sql.operations.parts import Parts
 from raftcoord.contrib.sql.operations.portable import Portable
 from raftcoord.contrib.sql.operations.portable_records import PortableRecords
 from raftcoord.contrib.sql.operations.records import Records
-from raftcoord.contrib.sql.orms import begin_hooks
-from raftcoord.contrib.sql.orms.wrappers import forbid_ending
 from raftcoord.contrib.sqlite import schema
 
 T = TypeVar("T")
@@ -42,14 +45,14 @@ afterwards, so the journal can reappear and roll the commit back.
 """
 _MIN_TIMEOUT: Final = 200
 """Milliseconds for which a step waits for the lock even at its deadline."""
+_LEGACY_MODE: Final = -1
+"""`sqlite3.LEGACY_TRANSACTION_CONTROL`, which Python 3.11 lacks."""
 _WRITES: Final = (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE)
 _LOCKED: Final = (
     "SQLite has one writer at a time. Another transaction outlasted this connection's timeout, or"
     " this transaction has read before, and cannot wait: roll it back and retry, and call fence()"
     " first or begin with BEGIN IMMEDIATE"
 )
-_has_begun: WeakSet[Any] = WeakSet()
-"""SQLAlchemy's transactions in which the library has seen SQLite's begin outside a savepoint."""
 
 
 def _execute(connection: sqlite3.Connection, query: str, *values: object) -> Rows:
@@ -137,6 +140,12 @@ class Sqlite(Portable):
     for_update = skip_locked = ""
     on_conflict = "on conflict ({key}) do update set"
 
+    def _is_closed(self) -> bool:
+        return False  # only its user closes a connection to a file
+
+    async def _close(self) -> None:
+        """Do nothing: the library drops only a connection that is closed already."""
+
     @abstractmethod
     async def _use(self, function: Callable[[sqlite3.Connection], T]) -> T:
         """Call a function with the `sqlite3` connection, in that connection's thread."""
@@ -188,16 +197,14 @@ class Sqlite(Portable):
         return "no such savepoint" in str(error)
 
     async def join_transaction(self, autocommit_text: str) -> None:
-        if self.wrapper is not None:  # after a step, the hook that sends BEGIN is due
-            await self.call(partial(begin_hooks.run_if_due, self.wrapper))
+        await self.orm.run_due_hooks()  # after a step, the hook that sends BEGIN is due
         await self._use(_check)
         if await self._use(lambda each: not each.in_transaction and _is_in_autocommit(each)):
             raise Misused(autocommit_text, reason="autocommit")
-        if self.wrapper is not None:
+        if self.orm.is_present:
             await self._check_savepoint()
         await self._use(_begin)
-        if self.wrapper is not None:
-            _has_begun.add(self.wrapper.get_transaction())
+        self.orm.record_begun(is_begun=True)
 
     async def _check_savepoint(self) -> None:
         """Raise Misused if the release of a SQLAlchemy savepoint may commit the transaction.
@@ -205,11 +212,10 @@ class Sqlite(Portable):
         By default, Python sends no BEGIN before a SAVEPOINT. SQLite does not tell afterwards which
         of the two has begun the transaction.
         """
-        root = self.wrapper.get_transaction()
-        if not self.wrapper.in_nested_transaction():
-            return
-        has_recipe = self.wrapper.dispatch.begin and await self._use(_is_in_autocommit)
-        if not (root in _has_begun or has_recipe or await self._use(_is_always_open)):
+        # SQLAlchemy's recipe turns Python's own BEGIN off.
+        has_recipe = await self._use(_is_in_autocommit)
+        is_bare = self.orm.may_be_in_bare_savepoint(hook_sends_begin=has_recipe)
+        if is_bare and not await self._use(_is_always_open):
             text = (
                 "in sqlite3's default mode, the end of begin_nested() may commit: make this call"
                 " before the savepoint, or create the engine with SQLAlchemy's hook that sends"
@@ -223,20 +229,19 @@ class Sqlite(Portable):
     async def check_for_recovery(self) -> None:
         await self._use(_check)
         if not await self._use(_is_idle):
-            raise unusable("in-transaction")
+            raise self.busy()
 
     @scope
     async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:
         """Leave the block without a transaction, make its commits durable, and limit its waits."""
         await self.check_for_recovery()
-        before: dict[str, int] = {}
+        before = _Before()
         try:
             await self._use(lambda connection: _adjust(connection, expires_in, before))
             yield
         finally:
             with suppress(sqlite3.ProgrammingError, Misused):  # the connection is closed
                 await self._use(lambda connection: _restore(connection, before))
-            await self.discard_if_closed()
 
     @scope
     async def alone(self, *, writes: bool) -> AsyncIterator[None]:
@@ -249,11 +254,10 @@ class Sqlite(Portable):
     async def transaction(self) -> AsyncIterator[None]:
         """Commit after the block. `lock_step` begins, and `stepping` rolls back."""
         try:
-            with forbid_ending(self.wrapper):
+            with self.orm.forbid_ending(STEP_ENDS_ITSELF):
                 yield
         finally:
-            if self.wrapper is not None and self.wrapper.in_transaction():
-                _has_begun.discard(self.wrapper.get_transaction())
+            self.orm.record_begun(is_begun=False)
         with self.explaining():
             await self.run("commit")
 
@@ -261,12 +265,7 @@ class Sqlite(Portable):
         with self.explaining():
             await self._use(_begin)
             progress = await super().lock_step(barrier, expires_in)
-        if self.wrapper is not None:
-            _has_begun.add(self.wrapper.get_transaction())
-        # If SQLite rolls back by itself, `around_block` must reject the later writes. It only sees
-        # statements that are compiled, and a rollback of the schema has all compiled anew.
-        await self.run("create temp view raftcoord_step as select 1")
-        await self.run("drop view temp.raftcoord_step")
+        self.orm.record_begun(is_begun=True)
         return progress
 
     @scope
@@ -308,34 +307,48 @@ class Sqlite(Portable):
         return PortableRecords(self)
 
 
-def _adjust(
-    connection: sqlite3.Connection, expires_in: float | None, before: dict[str, int]
-) -> None:
-    """End the unused transaction of an idle connection, and set its pragmas for `stepping`.
+@dataclass
+class _Before:
+    """The former values of what `stepping` has changed, by name."""
+
+    pragmas: dict[str, int] = field(default_factory=dict)
+    attributes: dict[str, object] = field(default_factory=dict)
+
+
+def _adjust(connection: sqlite3.Connection, expires_in: float | None, before: _Before) -> None:
+    """End the unused transaction of an idle connection, and set it up for `stepping`.
 
     Args:
-        before: receives the former value of each changed pragma. A cancelled caller would never
-            get a returned value.
+        before: receives the former values. A cancelled caller would never get a returned value.
     """
+    # SQLite can roll back by itself, after which each write of the block would commit alone. In
+    # its default mode, Python first sends BEGIN, which `around_block` rejects.
+    if isinstance(mode := getattr(connection, "autocommit", None), bool):
+        before.attributes["autocommit"] = mode
+        setattr(connection, "autocommit", _LEGACY_MODE)  # noqa: B010  # Python 3.11 lacks it
     _end(connection, "commit")
+    if connection.isolation_level is None:
+        before.attributes["isolation_level"] = None
+        connection.isolation_level = "DEFERRED"
     ((level,),) = _execute(connection, "pragma synchronous")
     if level < _EXTRA:
-        before["synchronous"] = level
+        before.pragmas["synchronous"] = level
         _execute(connection, f"pragma synchronous = {_EXTRA}")
     if expires_in is not None:
         ((timeout,),) = _execute(connection, "pragma busy_timeout")
-        before["busy_timeout"] = timeout
+        before.pragmas["busy_timeout"] = timeout
         limit = math.ceil(min(max(expires_in * 1000, _MIN_TIMEOUT), timeout))
         _execute(connection, f"pragma busy_timeout = {limit}")
 
 
-def _restore(connection: sqlite3.Connection, pragmas: dict[str, int]) -> None:
+def _restore(connection: sqlite3.Connection, before: _Before) -> None:
     """Roll back what is open, and return the connection to its state before `stepping`."""
     _end(connection, "rollback")
-    for name, value in pragmas.items():
+    for name, value in before.pragmas.items():
         _execute(connection, f"pragma {name} = {value}")
-    if _is_always_open(connection):
-        _execute(connection, "begin")
+    # `autocommit = False` comes last, because it begins a transaction.
+    for name, former in reversed(before.attributes.items()):
+        setattr(connection, name, former)
 
 
 def _denied(*, was_open: bool) -> Misused:

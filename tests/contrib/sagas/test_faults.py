@@ -15,7 +15,7 @@ from psycopg import IsolationLevel
 
 from raftcoord.client import Client, Message
 from raftcoord.contrib.postgres import StepResponse
-from raftcoord.contrib.sql.recovery import _listed
+from raftcoord.contrib.sql.clean_up import listed
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.contrib.sagas.participants import apply, effects, serving
 from tests.contrib.servers import Server
@@ -47,7 +47,7 @@ class Site:
         self.cluster.run("kill", leader)
 
     def is_settled(self) -> bool:
-        return not any(any(_listed(self.client, each)) for each in ("open", "committed", "undoing"))
+        return not any(any(listed(self.client, each)) for each in ("open", "committed", "undoing"))
 
     def finish(self, number: int) -> str:
         """Wait for a transaction's last acknowledgement, and return its decision."""

@@ -12,7 +12,7 @@ from psycopg import Connection
 from raftcoord.client import Client, Message
 from raftcoord.contrib import postgres
 from raftcoord.contrib.postgres import relay
-from raftcoord.contrib.sql import recovery
+from raftcoord.contrib.sql import clean_up, recovery
 from raftcoord.contrib.sql.identity import prefix_of
 from raftcoord.testing import MemoryCluster
 from tests.contrib.servers import Server
@@ -94,7 +94,12 @@ def test_every_statement_reads_one_batch(
     statistics: str,
 ) -> None:
     client, submit = raftcoord_client, relay._submit
-    for module, name in (relay, "BATCH"), (relay, "REJECTIONS_READ"), (recovery, "STEPS_PER_RUN"):
+    for module, name in (
+        (relay, "BATCH"),
+        (relay, "REJECTIONS_READ"),
+        (clean_up, "ROWS_PER_RUN"),
+        (clean_up, "SLICE"),
+    ):
         monkeypatch.setattr(module, name, BATCH)
     # Shorten the batch, so that `deliver` ends after one.
     monkeypatch.setattr(relay, "_submit", lambda *values: [values[2].pop(), submit(*values)][1])

@@ -9,10 +9,13 @@ from psycopg import Connection
 
 from raftcoord.client import Client, Malformed, Message, Saga
 from raftcoord.contrib import postgres
-from raftcoord.contrib.sql import transactions
 from raftcoord.contrib.sql.identity import prefix_of
 from raftcoord.errors import Forbidden
 from raftcoord.testing import MemoryCluster
+from tests.contrib.parts import (
+    dying_after_the_decision,
+    dying_before_the_acknowledgement,
+)
 from tests.contrib.sagas.helpers import outcomes
 from tests.contrib.sagas.participants import apply, effects, listening
 from tests.contrib.servers import Server
@@ -116,9 +119,7 @@ def test_old_steps_of_another_teams_transaction_are_kept(
     assert left == [(pending.id,), (foreign.id,)]
 
 
-def test_recovery_leaves_another_teams_parts_and_markers(
-    teams: Teams, preparing: Server, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_recovery_leaves_another_teams_parts_and_markers(teams: Teams, preparing: Server) -> None:
     a, b = teams
     preparing.do("drop schema if exists raftcoord cascade")
     with preparing.connect() as db:
@@ -126,11 +127,10 @@ def test_recovery_leaves_another_teams_parts_and_markers(
             postgres.transaction(a, {"db": db}).__enter__()
         with postgres.transaction(a, {"db": db}, prefix="a/"):
             pass
-        with monkeypatch.context() as crash:
-            crash.setattr(transactions, "acknowledge", Mock())
+        with dying_before_the_acknowledgement():
             with postgres.transaction(b, {"db": db}, prefix="b/") as unacknowledged:
                 pass
-            crash.setattr(transactions, "_apply_decision", Mock())
+        with dying_after_the_decision():
             with preparing.connect() as dying, postgres.transaction(b, {"db": dying}, prefix="b/"):
                 pass
         preparing.do("update raftcoord.branches set at = now() - interval '4 days'")

@@ -49,7 +49,7 @@ from raftcoord.cli.databases import postgres as cli_postgres
 from raftcoord.cli.databases import recover as command
 from raftcoord.client import Client, Message
 from raftcoord.contrib import postgres
-from raftcoord.contrib.postgres import databases
+from raftcoord.contrib.postgres import preparing
 from raftcoord.errors import OutcomeUnknown, TransactionDecided
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
@@ -261,7 +261,7 @@ def test_recovery_stops_waiting_for_a_table(
     monkeypatch: pytest.MonkeyPatch,
     table: str,
 ) -> None:
-    monkeypatch.setattr(databases, "LOCK_TIMEOUT", SHORT)
+    monkeypatch.setattr(preparing, "LOCK_TIMEOUT", SHORT)
     with holding(host, f"lock raftcoord.{table}", dbname="east"):
         with pytest.raises(errors.LockNotAvailable):
             postgres.recover(raftcoord_client, banks["east"])

@@ -11,11 +11,15 @@ import pytest
 
 from raftcoord.client import Client
 from raftcoord.contrib import sql
-from raftcoord.contrib.sql.databases import blocking
 from raftcoord.contrib.sql.identity import gid_of, prefix_of
-from raftcoord.contrib.sql.operations.parts import Branch, meta_of
+from raftcoord.contrib.sql.operations.parts import meta_of
 from raftcoord.errors import OutcomeUnknown
 from tests.cluster.harness import wait_for
+from tests.contrib.parts import (
+    Branch,
+    locate,
+    make_ready,
+)
 from tests.contrib.sql.databases import Database, execute, on
 
 each_preparing = on("postgres", "mysql", "mariadb")
@@ -56,9 +60,8 @@ class PreparedPart:
         self.gid = gid
         self.connection = database.connect()
         self._database = database
-        parts = blocking(self.connection).parts()
-        parts.check()
-        self.branch: Branch = parts.branch(gid, expires_in=0, wait=wait)
+        make_ready(self.connection)
+        self.branch = Branch(self.connection, gid, wait=wait)
         database._close_later(self.branch.abandon)
         self.branch.begin(time.monotonic() + 600)
         execute(self.connection, statement)
@@ -118,9 +121,7 @@ class Bank:
 
     def decided(self, statement: str = WITHDRAWAL, **options: Any) -> tuple[int, PreparedPart]:
         """Return the id of a committed transaction, and its only part, which is still prepared."""
-        parts = blocking(self.east).parts()
-        parts.check()
-        meta = meta_of([parts.locate()])
+        meta = meta_of([locate(self.east)])
         with self.client.transaction(["east"], decide="auto", meta=meta) as begun:
             part = PreparedPart(self.database, self.gid(begun.id), statement, **options)
             begun.vote("east")

@@ -11,7 +11,7 @@ import pytest
 from raftcoord.client import Message, Misused
 from raftcoord.contrib.mysql.xa import XaBranch, xid_of
 from raftcoord.contrib.postgres import branches
-from raftcoord.contrib.sql import Damaged, recover, recovery, step, transaction
+from raftcoord.contrib.sql import Damaged, clean_up, recover, recovery, step, transaction
 from raftcoord.contrib.sql.identity import gid_of, prefix_of
 from raftcoord.errors import OutcomeLost, OutcomeUnknown
 from raftcoord.machine.successor import Successor
@@ -52,11 +52,11 @@ def test_recovery_commits_in_a_database_that_died_after_the_decision(
     kind = branches.Branch if bank.database.kind == "postgres" else XaBranch
     finish = kind.finish
 
-    def finish_after_crash(part: Any, decision: str) -> None:
+    async def finish_after_crash(part: Any, decision: str) -> None:
         if part.gid.endswith("east"):
             bank.database.server.kill()
             bank.database.server.start()
-        finish(part, decision)
+        await finish(part, decision)
 
     monkeypatch.setattr(kind, "finish", finish_after_crash)
     with transaction(bank.client, {"west": bank.west, "east": bank.east}) as done:
@@ -208,6 +208,6 @@ def test_only_old_markers_of_finished_transactions_are_deleted(
     PreparedPart(bank.database, "raftcoord:another-0:1:east").branch.finish("commit")
     prepared = PreparedPart(bank.database, bank.gid(9_999))  # its marker is locked
     assert markers() == 2
-    monkeypatch.setattr(recovery, "MARKER_RETENTION", timedelta(0))
+    monkeypatch.setattr(clean_up, "MARKER_RETENTION", timedelta(0))
     assert markers() == 1
     prepared.branch.finish("commit")

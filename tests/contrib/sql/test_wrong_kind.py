@@ -9,10 +9,11 @@ import pytest
 from sqlalchemy.ext.asyncio import async_sessionmaker
 from sqlalchemy.orm import sessionmaker
 
-from raftcoord.client import Client
+from raftcoord.client import AsyncClient, Client
 from raftcoord.contrib import sql
 from raftcoord.errors import Malformed
 from raftcoord.server.saga_callbacks.messages import sign
+from raftcoord.testing import MemoryCluster
 from tests.contrib.sql.databases import Database, is_async, on, through
 from tests.contrib.sql.programs import DO, MAIL, VARIANTS, Program, run
 
@@ -43,7 +44,7 @@ async def expect_blocking_twins(connection: Any) -> None:
 
 def test_every_twin_is_tested() -> None:
     twins = {name for name in sql.__all__ if name.startswith("async_")}
-    assert twins == {f"async_{name}" for name in ARGUMENTS}
+    assert twins == {f"async_{name}" for name in (*ARGUMENTS, "transaction")}
 
 
 @through(*(each for each in VARIANTS if "connection" not in each))
@@ -79,6 +80,28 @@ def test_participant_names_the_kind_of_function_that_its_connection_needs() -> N
         endpoint = sql.participant(maker.begin, secret=secret)(work)
         with pytest.raises(TypeError, match=needed):
             asyncio.run(endpoint.async_respond(sign(secret, int(time.time()), body), body))
+
+
+@on("postgres")
+def test_transaction_names_the_kind_of_client_and_connection_that_it_needs(
+    database: Database, raftcoord_client: Client, raftcoord_cluster: MemoryCluster
+) -> None:
+    plain = {"stock": database.connect()}
+
+    async def main() -> None:
+        async with (
+            AsyncClient(raftcoord_cluster.address) as client,
+            database.async_open("async session") as db,
+        ):
+            for arguments in (raftcoord_client, {"stock": db}), (client, plain):
+                with pytest.raises(Malformed, match="use async_transaction"):
+                    sql.transaction(*arguments).__enter__()
+            with pytest.raises(Malformed, match=r"use transaction$"):
+                await sql.async_transaction(client, plain).__aenter__()
+            with pytest.raises(Malformed, match="pass an AsyncClient"):
+                await sql.async_transaction(raftcoord_client, {"stock": db}).__aenter__()
+
+    asyncio.run(main())
 
 
 @on("postgres")

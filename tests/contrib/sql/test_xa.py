@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from datetime import timedelta
+from unittest.mock import AsyncMock
 
 import pymysql
 import pytest
@@ -65,8 +66,10 @@ def test_another_sessions_commit_is_flushed_before_it_is_acknowledged(
     query = "select flushes from raftcoord_database"
     ((before,),), seen = bank.database.do(query), []
     if is_listed:
-        monkeypatch.setattr(xa.XaParts, "prepared", lambda _, prefix, *age: [part.gid][len(age) :])
-    monkeypatch.setattr(recovery, "acknowledge", lambda *_: seen.extend(bank.database.do(query)))
+        listed = AsyncMock(side_effect=lambda prefix, *age: [part.gid][len(age) :])
+        monkeypatch.setattr(xa.XaParts, "prepared", listed)
+    acknowledge = AsyncMock(side_effect=lambda *_: seen.extend(bank.database.do(query)))
+    monkeypatch.setattr(recovery, "acknowledge", acknowledge)
     bank.recover()
     assert seen[0] == (before + 1,)
 

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from raftcoord.client.extensions import request
-from raftcoord.contrib.sql import branch, fence, recover, setup, transaction, transactions
+from raftcoord.contrib.sql import branch, fence, recover, setup, transaction
+from raftcoord.contrib.sql.two_phase import joined
 from raftcoord.errors import GuardFailed
 from tests.contrib.sql.banks import WITHDRAWAL, Bank
 from tests.contrib.sql.databases import execute, on, through
@@ -87,7 +88,7 @@ def test_a_part_that_is_left_to_recovery_never_enters_a_pool(
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
         with branch(bank.client, begun.id, "east", connection):
             execute(connection, WITHDRAWAL)
-            patch.setattr(transactions, "request", request_and_interrupt)  # it sends the vote
+            patch.setattr(joined, "request", request_and_interrupt)  # it sends the vote
     connection = check_reuse(connection)
     assert (bank.recover_released(), bank.amount()) == (["committed"], 40)
     connection.close()

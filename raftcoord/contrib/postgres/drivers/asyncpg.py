@@ -1,23 +1,36 @@
 """The driver for asyncpg, used directly or through SQLAlchemy."""
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from importlib import import_module
-from typing import Any, LiteralString
+from typing import Any, Final, Literal, LiteralString
 
 from raftcoord.contrib.postgres.drivers.base import REPLICATION_WAIT, AsyncPostgres
-from raftcoord.contrib.sql.operations.driver import Rows
-from raftcoord.contrib.sql.orms.wrappers import forbid_ending
+from raftcoord.contrib.postgres.parts import PostgresParts
+from raftcoord.contrib.postgres.preparing import Preparing
+from raftcoord.contrib.sql.operations.driver import STEP_ENDS_ITSELF, Rows
+from raftcoord.contrib.sql.operations.parts import Parts
 
 _asyncpg = import_module("asyncpg")
+_PART_ENDS_ITSELF: Final = (
+    "a two-phase transaction commits when its block ends: do not commit or roll back inside it"
+)
 
 
-class Asyncpg(AsyncPostgres):
+def _literal(text: str) -> str:
+    """Return a text as SQL, whatever the setting `standard_conforming_strings` is."""
+    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+class Asyncpg(AsyncPostgres, Preparing):
     """An asyncpg connection.
 
     SQLAlchemy sends BEGIN only before its own first statement, so ours must make it do that, or
     would commit alone.
     """
+
+    _part: Any = None
+    """asyncpg's record of a part's transaction, unless SQLAlchemy has begun that."""
 
     def in_transaction(self) -> bool:
         return bool(self.connection.is_in_transaction())
@@ -31,9 +44,8 @@ class Asyncpg(AsyncPostgres):
         except _asyncpg.InterfaceError:  # a pool takes a lost connection back at once
             return True
 
-    async def discard_if_closed(self) -> None:
-        if self.wrapper is not None and self.connection.is_closed():
-            await self.call(self.wrapper.invalidate)
+    async def _close(self) -> None:
+        self.connection.terminate()
 
     def _is_broken(self, error: BaseException) -> bool:
         return self._is_closed() or not isinstance(error, Exception)
@@ -42,14 +54,20 @@ class Asyncpg(AsyncPostgres):
         return self.connection.get_settings().session_authorization, "its database"
 
     async def run(self, query: LiteralString, *values: object) -> Rows:
+        if values:
+            return await self.fetch(query, *values)
         async with self._discard_if_broken():
             await self._begin_in_wrapper()
-            if not values:
-                await self.connection.execute(query)
-                return []
-            numbered = query % tuple(f"${number + 1}" for number in range(len(values)))
+            await self.connection.execute(query)
+            return []
+
+    async def fetch(self, query: LiteralString, *values: object) -> Rows:
+        if values:
+            query %= tuple(f"${number + 1}" for number in range(len(values)))
+        async with self._discard_if_broken():
+            await self._begin_in_wrapper()
             # Unnamed: behind PgBouncer, the next transaction may get another server connection.
-            statement = await self.connection.prepare(numbered, name="")
+            statement = await self.connection.prepare(query, name="")
             return [tuple(row) for row in await statement.fetch(*values)]
 
     async def has_rows(self, query: LiteralString) -> bool:
@@ -61,18 +79,16 @@ class Asyncpg(AsyncPostgres):
 
     async def _begin_in_wrapper(self) -> bool:
         """Make SQLAlchemy begin a transaction. Return whether it did; not with autocommit."""
-        if self.wrapper is None or self.in_transaction():
+        if self.in_transaction():
             return False
-        # Beneath the wrapper, whose begin hooks must wait for the transaction. Unlike SELECT, SHOW
-        # takes no snapshot, so a hook can still set the isolation level.
-        await self.call(lambda: self.wrapper.connection.cursor().execute("show timezone"))
+        await self.orm.send_begin()
         return self.in_transaction()
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
         async with self._discard_if_broken():
             is_begun = await self._begin_in_wrapper()
-            with forbid_ending(self.wrapper):
+            with self.orm.forbid_ending(STEP_ENDS_ITSELF):
                 async with self._end_in_wrapper() if is_begun else self._transaction():
                     yield
 
@@ -97,9 +113,44 @@ class Asyncpg(AsyncPostgres):
             yield
         except Exception:
             if not self._is_closed():
-                await self.call(self.wrapper.connection.rollback)
+                await self.orm.send_end("rollback")
             raise
-        await self.call(self.wrapper.connection.commit)
+        await self.orm.send_end("commit")
+
+    def parts(self) -> Parts:
+        return PostgresParts(self)
+
+    def around_part(self) -> AbstractContextManager[None]:
+        return self.orm.forbid_ending(_PART_ENDS_ITSELF)
+
+    async def begin_part(self, gid: str) -> None:
+        # Not BEGIN in SQL: asyncpg must know of it, to turn the block's transactions to savepoints.
+        if not await self._begin_in_wrapper():
+            self._part = self.connection.transaction()
+            await self._part.start()
+
+    async def prepare_part(self, gid: str) -> None:
+        # In a failed transaction, SELECT raises, whereas PREPARE would roll back in silence. BEGIN
+        # gives `leave_part` a transaction to end, without which the server would log a warning.
+        await self.connection.execute(f"select; prepare transaction {_literal(gid)}; begin")
+
+    async def leave_part(self) -> None:
+        await (self.orm.send_end("rollback") if self._part is None else self._part.rollback())
+
+    async def end_prepared(self, verb: Literal["commit", "rollback"], gid: str) -> None:
+        await self.connection.execute(f"{verb} prepared {_literal(gid)}")
+
+    @asynccontextmanager
+    async def _own_transaction(self) -> AsyncIterator[None]:
+        async with self._discard_if_broken():
+            await self.connection.execute("begin")
+            try:
+                yield
+            except Exception:
+                if not self._is_closed():
+                    await self.connection.execute("rollback")
+                raise
+            await self.connection.execute("commit")
 
     @contextmanager
     def replicated(self) -> Iterator[None]:

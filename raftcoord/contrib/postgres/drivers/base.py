@@ -8,7 +8,7 @@ from typing import Final, LiteralString, NoReturn
 
 from raftcoord.client import Misused
 from raftcoord.contrib.postgres import blockers, schema, timeouts
-from raftcoord.contrib.postgres.timeouts import sqlstate
+from raftcoord.contrib.postgres.timeouts import INSUFFICIENT_PRIVILEGE, sqlstate
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import (
     FENCE_ALONE,
@@ -26,7 +26,7 @@ from raftcoord.contrib.sql.operations.records import Records
 from raftcoord.contrib.sql.orms.wrappers import kind_of
 from raftcoord.errors import Malformed
 
-SERIALIZATION_FAILURE, INSUFFICIENT_PRIVILEGE = "40001", "42501"
+SERIALIZATION_FAILURE: Final = "40001"
 REPLICATION_WAIT: Final = "SyncRepWaitForLSN"
 """The server function that warns of a cancelled wait for a standby, in any language of messages."""
 
@@ -109,7 +109,7 @@ class Postgres(Driver):
         """Raise Misused, with advice, unless the connection can begin a transaction that writes."""
         self.check_writable()
         if self.in_transaction():
-            raise unusable("in-transaction")
+            raise self.busy()
 
     @contextmanager
     def explain_rights(self, table: str) -> Iterator[None]:
@@ -158,7 +158,7 @@ class Postgres(Driver):
 
     async def store_tokens(self, fences: Sequence[Fence]) -> None:
         self.check_writable()
-        await self.begin_wrapper()
+        await self.orm.begin()
         with self.explain_rights("fences"), _explain_blocked_fence():
             await self._ensure_table("fences", schema.FENCES)
             self._require_transaction(FENCE_ALONE)
@@ -177,7 +177,7 @@ class Postgres(Driver):
         with self.explain_rights(table):
             await self._ensure_table(table, create)
             self._require_transaction(MESSAGE_ALONE)
-            await self.begin_wrapper()
+            await self.orm.begin()
             if is_plain:
                 urls, meta = json.dumps(row.request["urls"]), json.dumps(row.request["meta"])
                 await self.run(_INSERT_MESSAGE, row.key, urls, meta)
@@ -253,14 +253,13 @@ class AsyncPostgres(Postgres):
 
     @scope
     async def _discard_if_broken(self) -> AsyncIterator[None]:
-        """Keep the connection out of SQLAlchemy's pool if an exception has left it unusable.
+        """Keep the connection out of an ORM's pool if an exception has left it unusable.
 
-        SQLAlchemy does that only for the statements that it sends itself. Its rollback would fail
-        on such a connection, and that error would replace a cancellation.
+        The ORM's rollback would fail on such a connection, and replace a cancellation.
         """
         try:
             yield
         except BaseException as error:
-            if self.wrapper is not None and not self.wrapper.closed and self._is_broken(error):
-                await self.call(self.wrapper.invalidate)
+            if self.orm.is_present and self._is_broken(error):
+                await self.disconnect(is_lost=isinstance(error, Exception))
             raise

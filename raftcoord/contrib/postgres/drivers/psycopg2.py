@@ -7,8 +7,8 @@ from typing import Any, LiteralString
 
 from raftcoord.contrib.postgres.drivers.base import Postgres
 from raftcoord.contrib.sql.blocking import awaitable
-from raftcoord.contrib.sql.operations.driver import Barrier, Rows
-from raftcoord.contrib.sql.orms.wrappers import forbid_ending
+from raftcoord.contrib.sql.operations.driver import STEP_ENDS_ITSELF, Barrier, Rows
+from raftcoord.contrib.sql.operations.orm import Orm
 
 _psycopg2 = import_module("psycopg2")
 
@@ -16,10 +16,16 @@ _psycopg2 = import_module("psycopg2")
 class Psycopg2(Postgres):
     """A psycopg2 connection."""
 
-    def __init__(self, connection: Any, wrapper: Any = None, django: Any = None) -> None:
-        super().__init__(connection, wrapper, django)
+    def __init__(self, connection: Any, orm: Orm | None = None) -> None:
+        super().__init__(connection, orm)
         self._notices = connection.notices
         self._warnings: list[str] = []
+
+    def _is_closed(self) -> bool:
+        return bool(self.connection.closed)
+
+    async def _close(self) -> None:
+        self.connection.close()
 
     def in_transaction(self) -> bool:
         status = self.connection.info.transaction_status
@@ -50,7 +56,7 @@ class Psycopg2(Postgres):
         connection, autocommit = self.connection, self.connection.autocommit
         connection.autocommit = False
         try:
-            with forbid_ending(self.wrapper):
+            with self.orm.forbid_ending(STEP_ENDS_ITSELF):
                 yield
             connection.commit()
         finally:

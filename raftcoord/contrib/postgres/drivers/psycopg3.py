@@ -1,7 +1,8 @@
-"""Drivers for psycopg 3, the only library that `transaction` and `recover` support too."""
+"""Drivers for psycopg 3, blocking and asynchronous."""
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
@@ -10,7 +11,7 @@ from contextlib import (
     asynccontextmanager,
     contextmanager,
 )
-from typing import Any, LiteralString
+from typing import Any, Literal, LiteralString
 
 import psycopg
 from psycopg import errors, sql
@@ -18,9 +19,14 @@ from psycopg.pq import PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg.types.string import TextLoader
 
+from raftcoord.client.sagas.adapters import resolve
 from raftcoord.contrib.postgres.drivers.base import REPLICATION_WAIT, AsyncPostgres, Postgres
+from raftcoord.contrib.postgres.parts import PostgresParts
+from raftcoord.contrib.postgres.preparing import Preparing, own_settings
 from raftcoord.contrib.sql.blocking import awaitable
 from raftcoord.contrib.sql.operations.driver import Rows
+from raftcoord.contrib.sql.operations.parts import Parts
+from raftcoord.errors import TransactionDecided
 
 Connection = psycopg.Connection[Any]
 Query = LiteralString | sql.Composed
@@ -75,8 +81,28 @@ def replicated(connection: psycopg.BaseConnection[Any]) -> Iterator[None]:
         raise NotReplicated(f"{connection.info.dbname}: {warnings[0]}")
 
 
-class _Common(Postgres):
-    connection: psycopg.BaseConnection[Any]
+class _Common(Postgres, Preparing):
+    """What both kinds of connection share. Their methods have the same names."""
+
+    connection: Connection | psycopg.AsyncConnection[Any]
+    _had_autocommit = False
+
+    @abstractmethod
+    async def _execute(self, query: Query, *values: object) -> Any:
+        """Execute a statement as the function `run` does, and return its cursor."""
+
+    async def run(self, query: LiteralString, *values: object) -> Rows:
+        cursor = await self._execute(query, *values)
+        return await resolve(cursor.fetchall()) if cursor.description else []
+
+    def _is_closed(self) -> bool:
+        return self.connection.closed
+
+    async def _close(self) -> None:
+        self.connection.pgconn.finish()  # a pool can make close() return the connection instead
+
+    def is_in_failed_transaction(self) -> bool:
+        return self.connection.pgconn.transaction_status == TransactionStatus.INERROR
 
     def in_transaction(self) -> bool:
         return self.connection.info.transaction_status != TransactionStatus.IDLE
@@ -94,15 +120,53 @@ class _Common(Postgres):
     def replicated(self) -> AbstractContextManager[None]:
         return replicated(self.connection)
 
+    def parts(self) -> Parts:
+        return PostgresParts(self)
+
+    async def begin_part(self, gid: str) -> None:
+        self._had_autocommit = self.connection.autocommit
+        await resolve(self.connection.set_autocommit(False))
+        await resolve(self.connection.tpc_begin(gid))  # it makes commit() and rollback() raise
+
+    async def prepare_part(self, gid: str) -> None:
+        # Not tpc_prepare(), which ignores the server's reply.
+        cursor = await self._execute(sql.SQL("prepare transaction {}").format(sql.Literal(gid)))
+        if cursor.statusmessage != "PREPARE TRANSACTION":
+            text = f"{gid} was not prepared: the database replied {cursor.statusmessage}"
+            raise TransactionDecided(text, decision="abort", reason="branch")
+
+    async def leave_part(self) -> None:
+        await resolve(self.connection.tpc_rollback())
+        await resolve(self.connection.set_autocommit(self._had_autocommit))
+
+    async def end_prepared(self, verb: Literal["commit", "rollback"], gid: str) -> None:
+        end = self.connection.tpc_commit if verb == "commit" else self.connection.tpc_rollback
+        await resolve(end(gid))
+
+    def _own_transaction(self) -> AbstractAsyncContextManager[object]:
+        return self.transaction()
+
+    async def read_alone(self, query: LiteralString) -> tuple[Any, ...]:
+        autocommit = self.connection.autocommit
+        await resolve(self.connection.set_autocommit(True))
+        try:
+            cursor = await self._execute(f"{own_settings()}; {query}")  # one transaction
+        finally:
+            if self.connection.pgconn.transaction_status == TransactionStatus.IDLE:
+                await resolve(self.connection.set_autocommit(autocommit))
+        while cursor.nextset():
+            pass
+        rows: Rows = await resolve(cursor.fetchall())
+        return rows[0]
+
 
 class Psycopg(_Common):
     """A `psycopg.Connection`."""
 
     connection: Connection
 
-    async def run(self, query: LiteralString, *values: object) -> Rows:
-        cursor = run(self.connection, query, *values)
-        return cursor.fetchall() if cursor.description else []
+    async def _execute(self, query: Query, *values: object) -> Any:
+        return run(self.connection, query, *values)
 
     def transaction(self) -> AbstractAsyncContextManager[object]:
         return awaitable(self.connection.transaction())
@@ -113,12 +177,11 @@ class AsyncPsycopg(_Common, AsyncPostgres):
 
     connection: psycopg.AsyncConnection[Any]
 
-    async def run(self, query: LiteralString, *values: object) -> Rows:
+    async def _execute(self, query: Query, *values: object) -> Any:
         cursor = psycopg.AsyncCursor(self.connection, row_factory=tuple_row)
         cursor.adapters.register_loader("text", _Text)
         async with self._discard_if_broken():
-            await cursor.execute(query, values or None, prepare=False)
-        return await cursor.fetchall() if cursor.description else []
+            return await cursor.execute(query, values or None, prepare=False)
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:

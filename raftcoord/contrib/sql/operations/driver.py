@@ -5,18 +5,21 @@ The operations are coroutines even for a blocking connection; see `raftcoord.con
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
     nullcontext,
+    suppress,
 )
-from importlib import import_module
 from typing import Any, ClassVar, Final, Literal, NamedTuple
 
 from raftcoord.client import Misused
 from raftcoord.contrib.sql.blocking import scope
+from raftcoord.contrib.sql.cancellation import uninterrupted
+from raftcoord.contrib.sql.operations.orm import Orm
 from raftcoord.contrib.sql.operations.parts import Parts
 from raftcoord.contrib.sql.operations.records import Records
 from raftcoord.errors import GuardFailed
@@ -28,10 +31,6 @@ _PROBLEMS: Final = {
     "closed": "the connection is closed, or was lost during its last use: open a new one",
     "read-only": "the connection is read-only: set read_only to False",
     "pipeline": "the connection is in a pipeline, which delays errors: use it after the pipeline",
-    "in-transaction": (
-        "the connection has a transaction already: commit it, or roll it back. If a SQLAlchemy"
-        " hook begins it, pass the session itself, before its first use"
-    ),
     "ended": (
         "the database transaction was ended inside the block: by a commit, a rollback or a change"
         " of the schema, or by an error that the block caught, such as a deadlock or a stale fence"
@@ -42,6 +41,10 @@ FENCE_ALONE: Final = (
 )
 MESSAGE_ALONE: Final = (
     "autocommit would commit the message alone: send it inside a transaction block"
+)
+
+STEP_ENDS_ITSELF: Final = (
+    "a step ends its own transaction: do not commit or roll back, but call step.refuse()"
 )
 
 
@@ -116,35 +119,80 @@ class Driver(ABC):
 
     Attributes:
         connection: the driver's own connection object.
-        wrapper: the SQLAlchemy `Connection` that uses it, or None. It is the blocking one even for
-            an asynchronous driver.
-        django: Django's wrapper that uses it, or None.
+        orm: the ORM that uses it.
     """
 
     is_async: ClassVar[bool] = False
     steps_table: ClassVar[str]
     """Name of the table of barrier rows, for messages."""
 
-    def __init__(self, connection: Any, wrapper: Any = None, django: Any = None) -> None:
+    def __init__(self, connection: Any, orm: Orm | None = None) -> None:
         self.connection = connection
-        self.wrapper = wrapper
-        self.django = django
+        self.orm = orm or Orm()
+        self._is_disconnected = False
 
-    async def call(self, function: Callable[[], object]) -> None:
-        """Call a function that uses SQLAlchemy's blocking interface."""
-        if self.is_async:
-            await import_module("sqlalchemy.util").greenlet_spawn(function)
-        else:
-            function()
+    def busy(self) -> Misused:
+        """Return the error, with advice, for a connection that must be idle, but is not."""
+        text = f"the connection has a transaction already: {self.orm.remedy_for_transaction}"
+        return Misused(text, reason="in-transaction")
 
-    async def begin_wrapper(self) -> None:
-        """Begin SQLAlchemy's transaction. Without one, its commit() would do nothing."""
-        if self.wrapper is not None and not self.wrapper.in_transaction():
-            await self.call(self.wrapper.begin)
+    @abstractmethod
+    def _is_closed(self) -> bool:
+        """Return whether the driver knows the connection to be closed."""
 
-    async def discard_if_closed(self) -> None:
-        """Keep a closed connection out of SQLAlchemy's pool, if SQLAlchemy would not notice it."""
-        return
+    @abstractmethod
+    async def _close(self) -> None:
+        """End the server's session without suspending, so that the user can still call close()."""
+
+    async def disconnect(self, *, is_lost: bool = False) -> None:
+        """Close a connection whose state is unknown. An ORM opens a new one at its next use.
+
+        Args:
+            is_lost: the server has ended the connection.
+        """
+        if self._is_disconnected:
+            return
+        self._is_disconnected = True
+        # An ORM would wait for the response to an interrupted statement before it closes.
+        if self.is_async or not self.orm.is_present:
+            with suppress(Exception):
+                await self._close()
+        if self.orm.is_present:
+            discarding = self.orm.discard(is_lost=is_lost)
+            await (uninterrupted(discarding) if self.is_async else discarding)
+
+    async def discard_if_closed(self, *, is_lost: bool = True) -> None:
+        """Tell the ORM if the connection is closed."""
+        if self.orm.is_present and self._is_closed():
+            await self.disconnect(is_lost=is_lost)
+
+    @scope
+    async def closing_if_cancelled(self) -> AsyncIterator[None]:
+        """Enclose statements that would leave the connection half changed if they stopped early."""
+        try:
+            yield
+        except asyncio.CancelledError:
+            await self.disconnect()
+            raise
+
+    @scope
+    async def reporting_loss(self, *, owns_transaction: bool) -> AsyncIterator[None]:
+        """Enclose a public function, and tell the ORM if that has lost the connection.
+
+        Args:
+            owns_transaction: the function begins and ends the transaction. Otherwise the ORM
+                rejects statements until the user has rolled back, as after its own errors.
+        """
+        try:
+            await self.discard_if_closed()
+            yield
+        except BaseException as error:
+            # Some drivers close the connection at a cancellation, which says nothing of the server.
+            await self.discard_if_closed(is_lost=isinstance(error, Exception))
+            if owns_transaction:
+                await self.orm.roll_back_if_discarded()
+            raise
+        await self.discard_if_closed()
 
     @abstractmethod
     async def create_tables(self) -> None:
@@ -202,6 +250,10 @@ class Driver(ABC):
     @abstractmethod
     async def record_step(self, barrier: Barrier, state: str, result: str) -> None:
         """Store a step's outcome. Raise if the transaction that locked its row has ended."""
+
+    def around_part(self) -> AbstractContextManager[None]:
+        """Enclose the user's block in a part, unless the driver itself rejects a commit there."""
+        return nullcontext()
 
     @abstractmethod
     def parts(self) -> Parts:

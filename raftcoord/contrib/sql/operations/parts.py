@@ -1,4 +1,7 @@
-"""The operations of two-phase commit, which need a blocking connection."""
+"""The operations of two-phase commit.
+
+They are coroutines even for a blocking connection; see `raftcoord.contrib.sql.blocking`.
+"""
 
 from __future__ import annotations
 
@@ -6,9 +9,11 @@ import logging
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
+
+from raftcoord.client import Misused
 
 
 class Damaged(Exception):
@@ -21,6 +26,12 @@ class Damaged(Exception):
 
 class Unfinished(Exception):
     """Raised when this session cannot finish a prepared part. Its argument is a `Part.outcome`."""
+
+
+def taken(gid: str) -> Misused:
+    """Return the error for a part that an earlier attempt has begun."""
+    text = f"{gid} is prepared already, or begun, by an earlier attempt: `recover` finishes it"
+    return Misused(text, reason="prepared")
 
 
 class Server(NamedTuple):
@@ -76,16 +87,14 @@ class Branch(ABC):
 
     Attributes:
         gid: its name.
-        errors: the errors after which the part is left to recovery.
         log: the logger of its kind of database.
     """
 
     gid: str
-    errors: tuple[type[Exception], ...]
     log: logging.Logger
 
     @abstractmethod
-    def begin(self, deadline: float) -> None:
+    async def begin(self, deadline: float) -> None:
         """Begin the database's transaction, and limit its waits.
 
         Args:
@@ -93,16 +102,16 @@ class Branch(ABC):
         """
 
     @abstractmethod
-    def prepare(self) -> None:
+    async def prepare(self) -> None:
         """Prepare the transaction with its marker, or raise if it lacks any work of the block."""
 
     @abstractmethod
-    def finish(self, decision: str) -> None:
-        """Commit or roll back. Raises `errors` if it cannot now, and Damaged."""
+    async def finish(self, decision: str) -> None:
+        """Commit or roll back. Raises Damaged; after any other error, recovery does it."""
 
-    def abandon(self) -> None:
-        """Leave the part to recovery, unless it is finished."""
-        return
+    @abstractmethod
+    async def abandon(self) -> None:
+        """Leave an unfinished part to recovery, and the connection either as it was or closed."""
 
     @abstractmethod
     def is_timeout(self, error: BaseException) -> bool:
@@ -113,7 +122,7 @@ class Branch(ABC):
         """Whether a statement is known to have failed in this part."""
         return False
 
-    def explain(self, timeout: BaseException) -> str | None:
+    async def explain(self, timeout: BaseException) -> str | None:
         """Return the cause of a timeout, if one is found. Afterwards, the part can only abort."""
         return None
 
@@ -121,19 +130,16 @@ class Branch(ABC):
 class Parts(ABC):
     """The parts in one database. Each has a marker row, which commits with its work."""
 
-    is_held_by_client: ClassVar[bool] = False
-    """Whether a prepared part can stay with its client's connection, out of recovery's reach."""
-
     @abstractmethod
-    def check(self) -> None:
+    async def check(self) -> None:
         """Create missing tables. Raise Misused, with advice, if the database cannot take part."""
 
     @abstractmethod
-    def locate(self) -> Location:
+    async def locate(self) -> Location:
         """Return where the database is now."""
 
     @abstractmethod
-    def is_own(self, here: Location, part: Location) -> bool:
+    async def is_own(self, here: Location, part: Location) -> bool:
         """Return whether a part was prepared in this database, or in one that it has replaced."""
 
     @abstractmethod
@@ -145,38 +151,38 @@ class Parts(ABC):
             wait: seconds for which the client waits for the decision, once it has prepared.
         """
 
-    @abstractmethod
-    def is_taken(self, gid: str) -> bool:
-        """Return whether an earlier attempt has left a part of this name."""
+    async def check_unused(self, gid: str) -> None:
+        """Raise `taken` if an earlier attempt has left this part, unless `Branch.begin` does."""
+        return
+
+    async def is_held(self, gid: str) -> bool:
+        """Return whether a prepared part is still with its client, out of recovery's reach."""
+        return False
 
     @abstractmethod
-    def prepared(self, prefix: str, older_than: timedelta | None = None) -> list[str]:
+    async def prepared(self, prefix: str, older_than: timedelta | None = None) -> list[str]:
         """Return the prepared parts in this database with this prefix, oldest first."""
 
     @abstractmethod
-    def commit(self, gid: str) -> None:
+    async def commit(self, gid: str) -> None:
         """Make sure that a part has committed durably. Raises Unfinished and Damaged."""
 
     @abstractmethod
-    def roll_back(self, gid: str) -> None:
+    async def roll_back(self, gid: str) -> None:
         """Make sure that a part is rolled back. Raises Unfinished."""
 
     @abstractmethod
-    def committed(self, gids: Collection[str]) -> set[str]:
+    async def committed(self, gids: Collection[str]) -> set[str]:
         """Return which of these parts have committed durably."""
 
-    def stranded(self, gids: Collection[str]) -> set[str]:
+    async def stranded(self, gids: Collection[str]) -> set[str]:
         """Return which of these parts hold their rows, although the server does not list them."""
         return set()
 
     @abstractmethod
-    def old_markers(self, prefix: str, age: timedelta, limit: int) -> list[str]:
+    async def old_markers(self, prefix: str, age: timedelta, limit: int) -> list[str]:
         """Return the oldest committed parts with this prefix that have at least this age."""
 
     @abstractmethod
-    def delete_markers(self, gids: Collection[str]) -> None:
+    async def delete_markers(self, gids: Collection[str]) -> None:
         """Delete the markers of committed parts."""
-
-    @abstractmethod
-    def delete_old_markers(self, prefix: str, age: timedelta, kept: Collection[str]) -> None:
-        """Delete old markers with this prefix, except `kept`. A later call may delete more."""

@@ -15,8 +15,7 @@ import json
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
-from importlib import import_module
-from typing import Any, ClassVar, Final
+from typing import ClassVar, Final
 
 from raftcoord.client import Misused
 from raftcoord.contrib.sql.blocking import scope
@@ -51,23 +50,6 @@ def old_snapshot() -> Misused:
         " or use the isolation level READ COMMITTED"
     )
     return Misused(text, reason="snapshot")
-
-
-def _require_rollback(savepoint: Any) -> None:
-    """Raise Misused for each statement in a SQLAlchemy savepoint, until that is rolled back."""
-    # Not `is_active = False`, after which `with connection.begin_nested()` would never close it.
-    event, is_rolling_back = import_module("sqlalchemy.event"), False
-
-    def on_rollback(*_: object) -> None:
-        nonlocal is_rolling_back
-        is_rolling_back = True
-
-    def on_statement(*_: object) -> None:
-        if savepoint.is_active and not is_rolling_back:
-            raise unusable("ended")
-
-    event.listen(savepoint.connection, "rollback_savepoint", on_rollback)
-    event.listen(savepoint.connection, "before_cursor_execute", on_statement)
 
 
 class Portable(Driver):
@@ -116,6 +98,24 @@ class Portable(Driver):
         """Add advice to the errors of the library's statements in the block."""
         yield
 
+    @scope
+    async def writing(self) -> AsyncIterator[None]:
+        """Run the block's statements in a transaction of the library's own."""
+        with self.explaining():
+            async with self.alone(writes=True):
+                yield
+
+    async def read(self, query: str, *values: str | float | None) -> Rows:
+        """Return the committed rows of a query, or none if its table is missing."""
+        with self.explaining():
+            try:
+                async with self.alone(writes=False):
+                    return await self.run(query, *values)
+            except Exception as error:
+                if not self.is_missing_table(error):
+                    raise
+                return []
+
     async def insert(self, query: str, *values: str | float | None) -> None:
         """Execute an insert, which is each operation's first use of its table."""
         await self.run(query, *values)
@@ -125,7 +125,7 @@ class Portable(Driver):
         await self.insert(f"insert into {row} {self.on_conflict.format(key=key)} {update}", *values)
 
     async def store_tokens(self, fences: Sequence[Fence]) -> None:
-        await self.begin_wrapper()
+        await self.orm.begin()
         with self.explaining():
             await self.join_transaction(FENCE_ALONE)
             # All locks come first, because the first plain read may fix the snapshot.
@@ -159,13 +159,9 @@ class Portable(Driver):
         As in PostgreSQL, only the innermost savepoint is aborted. An ORM rolls back to it next, and
         would replace the fence's error with its own if it were gone.
         """
-        nested = None if self.wrapper is None else self.wrapper.get_nested_transaction()
-        if self.django is not None and self.django.in_atomic_block:
-            self.django.set_rollback(True)
-        elif nested is not None:
-            await self.run(f"rollback to savepoint {nested._savepoint}")
-            _require_rollback(nested)
-        elif await self.has_savepoint(f"rollback to {BLOCK}"):
+        if await self.orm.abort_savepoint(self.run):
+            return
+        if await self.has_savepoint(f"rollback to {BLOCK}"):
             await self.run(f"release {BLOCK}")
             await self.run(_ABORTED)
         elif not await self.has_savepoint(f"rollback to {_ABORTED}"):
@@ -173,16 +169,8 @@ class Portable(Driver):
 
     async def abort_without_savepoints(self) -> None:
         """Do the same as `abort` after the database has rolled the whole transaction back."""
-        if self.django is not None and self.django.in_atomic_block:
-            # Each `atomic` without a savepoint passes the rollback on to the enclosing one.
-            self.django.savepoint_ids = [None] * len(self.django.savepoint_ids)
-            self.django.set_rollback(True)
-            return
-        nested = None if self.wrapper is None else self.wrapper.get_nested_transaction()
-        while nested is not None:
-            nested.is_active = False  # its rollback() then sends no statement
-            nested = nested._previous_nested
-        await self.abort_transaction()
+        if not self.orm.forget_savepoints():
+            await self.abort_transaction()
 
     async def has_savepoint(self, statement: str) -> bool:
         """Execute a statement that names a savepoint, and return whether that existed."""
@@ -195,7 +183,7 @@ class Portable(Driver):
         return True
 
     async def add(self, row: Outgoing) -> None:
-        await self.begin_wrapper()
+        await self.orm.begin()
         with self.explaining():
             await self.join_transaction(MESSAGE_ALONE)
             place = 0 if row.order is None else await self._next_place(row.order)

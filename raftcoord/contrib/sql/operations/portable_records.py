@@ -2,12 +2,22 @@
 
 Each write names one row by its key. Any other plan may scan, and InnoDB then waits for each row of
 an open or prepared transaction that the scan meets.
+
+The columns of `raftcoord_outbox` that control delivery:
+
+- `name`: the row's order, or null. The rows of one order are delivered one after the other.
+- `place`: the row's position in its order. It comes from the order's row in
+  `raftcoord_order_names`, which a sender locks until it commits, so places rise with the commits.
+- `due`: the time from which a recovery may claim the row. A claim moves it ahead, which keeps other
+  recoveries away without a lock.
+- `began`: the time of the first attempt that may have reached the cluster, or null. A saga is not
+  begun again once the cluster may have forgotten that attempt.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Sequence
+from contextlib import AbstractContextManager
 from datetime import timedelta
 from typing import Final
 
@@ -16,16 +26,17 @@ from raftcoord.contrib.sql.operations import records
 from raftcoord.contrib.sql.operations.driver import Rows
 from raftcoord.contrib.sql.operations.parts import Parts
 from raftcoord.contrib.sql.operations.portable import Portable
-from raftcoord.contrib.sql.operations.records import CLAIM, MAX_BEHIND, First, Records
+from raftcoord.contrib.sql.operations.records import CLAIM, MAX_BEHIND, ClaimedRow, Records
 
-NAME_RETENTION: Final = timedelta(hours=1)
+ORDER_RETENTION: Final = timedelta(hours=1)
 """Time for which the row of an unused order stays. Senders that wait for a row which is deleted
-meanwhile can deadlock, so a name that is in use keeps its row."""
-NAMES_PER_RUN: Final = 10_000
+meanwhile can deadlock, so an order that is in use keeps its row."""
 
 
-class Tables:
-    """The library's own statements on a blocking connection."""
+class PortableRecords(Records):
+    """The library's rows in MySQL, MariaDB or SQLite."""
+
+    queue_table = "raftcoord_outbox"
 
     def __init__(self, db: Portable) -> None:
         self._db = db
@@ -33,56 +44,40 @@ class Tables:
     def _run(self, query: str, *values: str | float | None) -> Rows:
         return complete(self._db.run(query, *values))
 
-    @contextmanager
-    def _writing(self) -> Iterator[None]:
-        with self._db.explaining(), entered(self._db.alone(writes=True)):
-            yield
+    def _writing(self) -> AbstractContextManager[None]:
+        return entered(self._db.writing())
 
     def _read(self, query: str, *values: str | float | None) -> Rows:
-        """Return the committed rows of a query, or none if its table is missing."""
-        with self._db.explaining():
-            try:
-                with entered(self._db.alone(writes=False)):
-                    return self._run(query, *values)
-            except Exception as error:
-                if not self._db.is_missing_table(error):
-                    raise
-                return []
-
-
-class PortableRecords(Tables, Records):
-    """The library's rows in MySQL, MariaDB or SQLite."""
-
-    queue_table = "raftcoord_outbox"
+        return complete(self._db.read(query, *values))
 
     def check(self) -> Parts | None:
         complete(self._db.check_for_recovery())
         return None
 
-    def maintain(self) -> None:
-        """Delete the rows of orders that have had no message for some time."""
-        now, age = self._db.now, NAME_RETENTION.total_seconds()
-        query = f"select name from raftcoord_order_names where at < {now} - %s order by at limit %s"
-        names = self._read(query, age, NAMES_PER_RUN)
-        for start in range(0, len(names), records.BATCH):
+    def expire_orders(self, limit: int) -> int:
+        query = f"select name from raftcoord_order_names where at < {self._db.now} - %s"
+        orders = self._read(f"{query} order by at limit %s", ORDER_RETENTION.total_seconds(), limit)
+        if orders:
             with self._writing():
-                for (name,) in names[start : start + records.BATCH]:
-                    self._expire_name(name)
+                for (order,) in orders:
+                    self._expire_order(order)
+        return len(orders)
 
-    def _expire_name(self, name: str) -> None:
+    def _expire_order(self, order: str) -> None:
         row = "raftcoord_order_names where name = %s"
-        if not self._run(f"select 1 from {row} {self._db.skip_locked}", name):
+        if not self._run(f"select 1 from {row} {self._db.skip_locked}", order):
             return
         # The lock excludes senders, so all rows of this order are visible.
-        if self._first_of(name) is None:
-            self._run(f"delete from {row}", name)
+        if self._first_of(order) is None:
+            self._run(f"delete from {row}", order)
         else:
-            self._run(f"update raftcoord_order_names set at = {self._db.now} where name = %s", name)
+            renewal = f"update raftcoord_order_names set at = {self._db.now} where name = %s"
+            self._run(renewal, order)
 
-    def _first_of(self, name: str | None) -> str | None:
+    def _first_of(self, order: str | None) -> str | None:
         """Return the key of an order's first row."""
         query = "select id from raftcoord_outbox where name = %s order by place limit 1"
-        rows = [] if name is None else self._run(query, name)
+        rows = [] if order is None else self._run(query, order)
         return rows[0][0] if rows else None
 
     def start_delivery(self) -> float | None:
@@ -90,8 +85,9 @@ class PortableRecords(Tables, Records):
         rows = self._read(f"select {now} from raftcoord_outbox where due <= {now} limit 1")
         return float(rows[0][0]) if rows else None
 
-    def claim(self, start: float) -> list[First] | None:
-        now, firsts = self._db.now, []
+    def claim(self, start: float) -> list[ClaimedRow] | None:
+        now = self._db.now
+        firsts = []
         with self._writing():
             rows = self._run(
                 "select id, name, kind, arguments, transaction_id, error,"
@@ -99,17 +95,17 @@ class PortableRecords(Tables, Records):
                 f" where due <= %s order by due limit %s {self._db.skip_locked}",
                 *(start, records.BATCH),
             )
-            for key, name, kind, arguments, transaction, error, age, place, waited in rows:
-                lowest, highest = self._places_of(name) or (place, place)
+            for key, order, kind, arguments, transaction, error, age, place, waited in rows:
+                lowest, highest = self._places_of(order) or (place, place)
                 pause = CLAIM.total_seconds()
                 if lowest < place:
                     pause = max(pause, min(waited, MAX_BEHIND.total_seconds()))
                 else:
                     has_next = highest > place
                     firsts.append(
-                        First(
+                        ClaimedRow(
                             key=key,
-                            name=name,
+                            order=order,
                             kind=kind,
                             arguments=arguments,
                             transaction=transaction,
@@ -121,14 +117,14 @@ class PortableRecords(Tables, Records):
                 self._run(f"update raftcoord_outbox set due = {now} + %s where id = %s", pause, key)
         return firsts if rows else None
 
-    def _places_of(self, name: str | None) -> tuple[int, int] | None:
+    def _places_of(self, order: str | None) -> tuple[int, int] | None:
         """Return the lowest and the highest place in an order."""
-        if name is None:
+        if order is None:
             return None
         # In separate queries, both are read from the ends of the index.
         query = "select (select min(place) {0}), (select max(place) {0})"
         ((lowest, highest),) = self._run(
-            query.format("from raftcoord_outbox where name = %s"), name, name
+            query.format("from raftcoord_outbox where name = %s"), order, order
         )
         return lowest, highest
 
@@ -152,13 +148,13 @@ class PortableRecords(Tables, Records):
                 key,
             )
 
-    def settle(self, rows: Sequence[First]) -> None:
+    def settle(self, rows: Sequence[ClaimedRow]) -> None:
         now = self._db.now
         with self._writing():
             for row in rows:
                 if row.is_done:
                     self._run("delete from raftcoord_outbox where id = %s", row.key)
-                    if (successor := self._first_of(row.name)) is not None:
+                    if (successor := self._first_of(row.order)) is not None:
                         self._run("update raftcoord_outbox set due = at where id = %s", successor)
                     continue
                 began = "null" if row.transaction is None else now
@@ -187,18 +183,24 @@ class PortableRecords(Tables, Records):
         )
 
     def expire_steps(
-        self, cluster: str, age: timedelta, limit: int, numbers: Collection[int], *, pending: bool
+        self,
+        cluster: str,
+        age: timedelta,
+        limit: int,
+        *,
+        keep: Collection[int],
+        delete: Collection[int],
     ) -> None:
-        now, listed, rows = self._db.now, set(numbers), self._old_steps(cluster, age, limit)
+        now = self._db.now
         key = "where id = %s and participant = %s"
         lock = f"select 1 from raftcoord_steps {key} and at < {now} - %s {self._db.skip_locked}"
-        for start in range(0, len(rows), records.BATCH):
-            with self._writing():
-                for identity, participant, number in rows[start : start + records.BATCH]:
-                    if not self._run(lock, identity, participant, age.total_seconds()):
-                        continue  # a request has used the row meanwhile
-                    if (number in listed) == pending:
-                        change = f"update raftcoord_steps set at = {now} {key}"
-                    else:
-                        change = f"delete from raftcoord_steps {key}"
-                    self._run(change, identity, participant)
+        changes = dict.fromkeys(delete, f"delete from raftcoord_steps {key}")
+        changes |= dict.fromkeys(keep, f"update raftcoord_steps set at = {now} {key}")
+        rows = self._old_steps(cluster, age, limit)
+        with self._writing():
+            for identity, participant, number in rows:
+                # The lock finds no row if a request has used it meanwhile.
+                if number in changes and self._run(
+                    lock, identity, participant, age.total_seconds()
+                ):
+                    self._run(changes[number], identity, participant)

@@ -23,11 +23,11 @@ Sent = tuple[str, int, str]
 
 
 @dataclass
-class First:
+class ClaimedRow:
     """A claimed row that no other row of its order precedes.
 
     Attributes:
-        name: its order; None if it has none.
+        order: the name of its order; None if it has none.
         age: seconds since it was passed to the cluster.
         has_next: another row waits for it.
         is_done: the row can be deleted.
@@ -35,7 +35,7 @@ class First:
     """
 
     key: str
-    name: str | None
+    order: str | None
     kind: str
     arguments: str
     transaction: int | None
@@ -59,9 +59,13 @@ class Records(ABC):
     def check(self) -> Parts | None:
         """Raise Misused unless recovery can run. Return None if no part can have been prepared."""
 
-    @abstractmethod
     def maintain(self) -> None:
-        """Do the upkeep that only this kind of database needs."""
+        """Do the upkeep that only this kind of database needs, in each recovery."""
+        return
+
+    def expire_orders(self, limit: int) -> int:
+        """Delete or renew the oldest rows of unused orders, and return how many were found."""
+        return 0
 
     def relay(self, client: Client, *, rejected: bool = False) -> list[Sent]:
         """Deliver the plain messages, if this kind of database has a separate table for them.
@@ -76,7 +80,7 @@ class Records(ABC):
         """Return the database's time in seconds, or None if no row can be due."""
 
     @abstractmethod
-    def claim(self, start: float) -> list[First] | None:
+    def claim(self, start: float) -> list[ClaimedRow] | None:
         """Claim a batch of the rows that were due at `start`. Return None if there is none.
 
         The commit is durable, and with it the senders' commits, which can be visible earlier.
@@ -91,7 +95,7 @@ class Records(ABC):
         """Undo `mark_begun`, unless the row has a transaction."""
 
     @abstractmethod
-    def settle(self, rows: Sequence[First]) -> None:
+    def settle(self, rows: Sequence[ClaimedRow]) -> None:
         """Delete the rows that are done and make their successors due. Postpone the others."""
 
     @abstractmethod
@@ -108,10 +112,17 @@ class Records(ABC):
 
     @abstractmethod
     def expire_steps(
-        self, cluster: str, age: timedelta, limit: int, numbers: Collection[int], *, pending: bool
+        self,
+        cluster: str,
+        age: timedelta,
+        limit: int,
+        *,
+        keep: Collection[int],
+        delete: Collection[int],
     ) -> None:
-        """Of the rows of `old_steps`, renew those of pending transactions, and delete the others.
+        """Renew or delete the rows of `old_steps`, unless a request has used them meanwhile.
 
         Args:
-            pending: whether `numbers` are the pending transactions, or the ended ones.
+            keep: the transactions whose rows start to age again.
+            delete: the transactions whose rows are deleted.
         """

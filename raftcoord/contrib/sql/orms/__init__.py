@@ -1,6 +1,9 @@
 """SQLAlchemy and Django. Neither is imported unless the program uses it.
 
 - `wrappers`: the driver's connection behind theirs.
+- `alchemy`, `django`: what each must learn of the statements beneath it, and of a lost connection.
+- `alchemy_private`: the private names of SQLAlchemy that this needs.
 - `state`: their unflushed objects, savepoints and commit hooks in the library's transactions.
 - `begin_hooks`: SQLAlchemy's hooks at the start of a transaction.
+- `endings`: SQLAlchemy's own commit or rollback after a two-phase transaction.
 """

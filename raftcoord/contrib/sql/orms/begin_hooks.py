@@ -19,40 +19,21 @@ from importlib import import_module
 from typing import Any
 from weakref import WeakSet
 
-from raftcoord.contrib.sql.orms.wrappers import (
-    acquired_by,
-    all_sessions,
-    connection_of,
-    is_async,
-    is_session,
-)
+from raftcoord.contrib.sql.orms.alchemy_private import acquired_by, all_sessions
 
 _due: WeakSet[Any] = WeakSet()
 """SQLAlchemy's transactions whose hooks are due."""
 
 
-def connect(connection: Any) -> None:
-    """Make a blocking session acquire its connection, without its hooks. Ignore anything else."""
-    if is_session(connection) and not is_async(connection):
-        _connect(connection)
-
-
-async def async_connect(connection: Any) -> None:
-    """Do the same as `connect` for an asynchronous session."""
-    if is_session(connection) and is_async(connection):
-        await import_module("sqlalchemy.util").greenlet_spawn(_connect, connection)
-
-
-def _connect(session: Any) -> None:
-    session = session() if callable(session) else session  # a scoped session
-    session = getattr(session, "sync_session", session)
+def connect(session: Any) -> None:
+    """Make a `Session` acquire its connection, without its hooks."""
     if session.in_nested_transaction():  # a savepoint calls after_begin too, and is never idle
         return
     begun: list[Any] = []
     hooks = session.dispatch.after_begin
     session.dispatch.after_begin = lambda *arguments: begun.append(arguments)
     try:
-        wrapper = connection_of(session)
+        wrapper = session.connection()
     finally:
         session.dispatch.after_begin = hooks
     if not begun:
@@ -74,6 +55,11 @@ def mark_due(wrapper: Any) -> None:
             event.listen(wrapper, "before_cursor_execute", run_if_due)
 
 
+def is_due(wrapper: Any) -> bool:
+    """Return whether SQLAlchemy has sent no statement since `mark_due`."""
+    return wrapper.get_transaction() in _due
+
+
 def run_before_transaction(wrapper: Any) -> None:
     """Run the hooks of a SQLAlchemy `Connection` as the library begins a transaction on it."""
     # SQLAlchemy's recipe for SQLite sends BEGIN in a hook, which would fail at the block's first
@@ -85,7 +71,7 @@ def run_before_transaction(wrapper: Any) -> None:
 
 def run_if_due(wrapper: Any, *_: object) -> None:
     """Run the hooks of a SQLAlchemy `Connection` and of its sessions, if they are due."""
-    if wrapper.get_transaction() not in _due:
+    if not is_due(wrapper):
         return
     _due.remove(wrapper.get_transaction())
     wrapper.dispatch.begin(wrapper)

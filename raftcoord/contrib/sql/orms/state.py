@@ -7,22 +7,16 @@ its next commit would apply that work.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Collection, Iterator
-from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
-    ExitStack,
-    contextmanager,
-    suppress,
-)
+from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from importlib import import_module
 from typing import Any, Self
 
 from raftcoord.client import Misused
-from raftcoord.contrib.sql.blocking import awaitable, complete, entered, scope
-from raftcoord.contrib.sql.operations.driver import Discard, Driver, unusable
-from raftcoord.contrib.sql.orms import begin_hooks
-from raftcoord.contrib.sql.orms.wrappers import acquired_by, all_sessions
+from raftcoord.contrib.sql.blocking import awaitable, scope
+from raftcoord.contrib.sql.operations.driver import Driver
+from raftcoord.contrib.sql.orms import alchemy, alchemy_private, begin_hooks, endings
+from raftcoord.contrib.sql.orms.django import Django
 
 
 class Sessions:
@@ -32,9 +26,9 @@ class Sessions:
     """
 
     def __init__(self, *databases: Driver) -> None:
-        self._databases = databases
+        self._is_async = any(db.is_async for db in databases)
         self._drivers = [db.connection for db in databases]
-        self._wrappers = [db.wrapper for db in databases if db.wrapper is not None]
+        self._wrappers = _wrappers_of(databases)
         self._savepoints: list[Any] = []
         self._added_before: dict[Any, list[Any]] = {}
         self._hooks_before: dict[Any, list[Any]] = {}
@@ -66,12 +60,12 @@ class Sessions:
 
     async def _call(self, method: Callable[[], None]) -> None:
         if self._wrappers or self._savepoints or self._find():
-            await self._databases[0].call(method)
+            await alchemy.call(method, is_async=self._is_async)
         else:  # SQLAlchemy may not be installed
             method()
 
     def _find(self) -> list[Any]:
-        return [each for each in all_sessions() if _uses(each, self._drivers)]
+        return [each for each in alchemy_private.all_sessions() if _uses(each, self._drivers)]
 
     def _begin(self) -> None:
         for session in self._find():
@@ -97,7 +91,7 @@ class Sessions:
             session.flush()  # an after_flush hook may have added changes
         while self._savepoints:
             # Not commit(), which would call the after_commit hooks before the real commit.
-            for _, on_connection, *_ in set(self._savepoints[-1]._connections.values()):
+            for on_connection in alchemy_private.on_connections(self._savepoints[-1]):
                 on_connection.commit()
             self._savepoints.pop().close()
 
@@ -123,15 +117,20 @@ class Sessions:
                         hooks.remove(hook)
 
 
+def _wrappers_of(databases: Collection[Driver]) -> list[Any]:
+    return [db.orm.wrapper for db in databases if isinstance(db.orm, alchemy.Alchemy)]
+
+
 def _uses(session: Any, drivers: Collection[object]) -> bool:
     """Return whether a session, possibly of another thread, uses one of these connections."""
-    return any(_is_on(bind, drivers) for bind in (session.bind, *acquired_by(session)))
+    return any(
+        _is_on(bind, drivers) for bind in (session.bind, *alchemy_private.acquired_by(session))
+    )
 
 
 def _is_on(bind: Any, drivers: Collection[object]) -> bool:
-    # The public attribute `connection` would reconnect another thread's invalidated connection.
-    dbapi = getattr(getattr(bind, "_dbapi_connection", None), "dbapi_connection", None)
-    return getattr(dbapi, "driver_connection", dbapi) in drivers
+    is_connection = isinstance(bind, import_module("sqlalchemy.engine").Connection)
+    return is_connection and alchemy_private.driver_connection(bind) in drivers
 
 
 def _hooks(session: Any) -> tuple[Any, Any]:
@@ -139,73 +138,51 @@ def _hooks(session: Any) -> tuple[Any, Any]:
     return session.dispatch.before_commit.listeners, session.dispatch.after_commit.listeners
 
 
+def check_autocommit(db: Driver) -> None:
+    """Raise Misused if Django would not commit a step's `atomic`."""
+    if isinstance(db.orm, Django) and not db.orm.wrapper.get_autocommit():
+        text = (
+            "a step commits by itself: call it outside atomic(). A view needs @non_atomic_requests,"
+            " and a test TransactionTestCase or the fixture transactional_db"
+        )
+        raise Misused(text, reason="in-transaction")
+
+
 def transaction(db: Driver) -> AbstractAsyncContextManager[object]:
     """Return a step's transaction. Django's ORM needs one that Django knows of."""
-    if db.django is None:
-        return db.transaction()
-    return awaitable(_django_atomic(db, db.after_commit))
+    if isinstance(db.orm, Django):
+        return awaitable(db.orm.atomic(db, db.after_commit))
+    return db.transaction()
 
 
 def savepoint(db: Driver) -> AbstractAsyncContextManager[object]:
     """Return the savepoint around a step's block."""
-    return db.savepoint() if db.django is None else awaitable(_django_atomic(db))
+    return awaitable(db.orm.atomic(db)) if isinstance(db.orm, Django) else db.savepoint()
 
 
 @contextmanager
-def _django_atomic(db: Driver, *first_hooks: Callable[[], None]) -> Iterator[None]:
-    failure: BaseException | None = None
-    try:
-        with import_module("django.db.transaction").atomic(db.django.alias):
-            for hook in first_hooks:
-                db.django.on_commit(hook)
-            try:
-                yield
-                db.django.validate_no_broken_transaction()  # `atomic` would roll back in silence
-            except BaseException as error:
-                failure = error
-                raise
-    except Exception as error:
-        if not db.is_lost_savepoint(error):
-            raise
-        # Django's rollback to the savepoint hides the error that has ended the transaction.
-        if failure is None or isinstance(failure, Discard) or db.is_lost_savepoint(failure):
-            raise unusable("ended") from error
-        raise failure from failure.__cause__
-
-
-@contextmanager
-def two_phase(databases: Collection[Driver]) -> Iterator[AbstractContextManager[None]]:
+def two_phase(databases: Collection[Driver]) -> Iterator[AbstractAsyncContextManager[None]]:
     """Enclose a two-phase transaction, and yield the context manager for the user's block in it."""
-    of_django = [db for db in databases if db.django is not None]
+    of_django = [(db, db.orm) for db in databases if isinstance(db.orm, Django)]
 
-    @contextmanager
-    def block() -> Iterator[None]:
-        complete(sessions.run_begin_hooks())
-        with ExitStack() as savepoints:
-            for db in of_django:
-                savepoints.enter_context(_django_atomic(db))
-            with entered(sessions.block()):
+    @scope
+    async def block() -> AsyncIterator[None]:
+        await sessions.run_begin_hooks()
+        with ExitStack() as guards:
+            for db in databases:
+                guards.enter_context(db.around_part())
+            for db, django in of_django:
+                guards.enter_context(django.atomic(db))
+            async with sessions.block():
                 yield
 
-    with Sessions(*databases) as sessions, ExitStack() as stack:
-        for db in of_django:
-            stack.enter_context(_django_two_phase(db.django))
-        yield block()
-
-
-@contextmanager
-def _django_two_phase(connection: Any) -> Iterator[None]:
-    """Update Django's state as its own `commit` and `rollback` would, which cannot be called."""
-    autocommit, hooks = connection.autocommit, list(connection.run_on_commit)
-    connection.autocommit = False  # `Branch` switches the driver's connection
+    has_committed = False
     try:
-        yield
-    except BaseException:
-        connection.run_on_commit, connection.needs_rollback = hooks, False
-        raise
+        with Sessions(*databases) as sessions, ExitStack() as stack:
+            for _, django in of_django:
+                stack.enter_context(django.two_phase())
+            yield block()
+            has_committed = True
     finally:
-        connection.autocommit = autocommit
-    if autocommit:
-        connection.run_and_clear_commit_hooks()
-    else:
-        connection.run_commit_hooks_on_set_autocommit_on = True
+        for wrapper in _wrappers_of(databases):
+            endings.protect(wrapper, has_committed=has_committed)

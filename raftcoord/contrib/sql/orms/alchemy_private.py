@@ -1,0 +1,96 @@
+"""The private names of SQLAlchemy that this package uses.
+
+An upper limit on its version would bind every application. But a missing name must never count as
+an empty value: a step would then commit without its session's changes. So each function here raises
+Misused if its name is missing, and `check` tests those that are needed only after a commit.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import partial
+from importlib import import_module
+from typing import Any, Final
+
+from raftcoord.client import Misused
+
+TESTED: Final = "SQLAlchemy>=2.0.38,<2.2"
+_ENDINGS: Final = {"commit": "_commit_impl", "rollback": "_rollback_impl"}
+"""The methods of `Connection` that end the driver's transaction."""
+
+
+def _private(owner: object, name: str) -> Any:
+    try:
+        return getattr(owner, name)
+    except AttributeError:
+        version = import_module("sqlalchemy").__version__
+        text = (
+            f"SQLAlchemy {version} lacks {name}, which raftcoord needs: upgrade raftcoord, or"
+            f" install '{TESTED}'"
+        )
+        raise Misused(text, reason="version") from None
+
+
+def check(connection: Any) -> None:
+    """Raise Misused if a `Connection` lacks a name."""
+    for name in ("_dbapi_connection", *_ENDINGS.values()):
+        _private(connection, name)
+
+
+def all_sessions() -> list[Any]:
+    """Return the sessions of all threads. A connection has no reference to its own."""
+    if "sqlalchemy.orm.session" not in sys.modules:
+        return []
+    # Not the entry of sys.modules, which another thread may still be importing.
+    references = _private(import_module("sqlalchemy.orm.session"), "_sessions")
+    sessions = [reference() for reference in references.valuerefs()]
+    return [each for each in sessions if each is not None]
+
+
+def acquired_by(session: Any) -> set[Any]:
+    """Return the `Connection` objects of a session's transaction."""
+    transaction = session.get_transaction()
+    return set() if transaction is None else {entry[0] for entry in _entries_of(transaction)}
+
+
+def on_connections(savepoint: Any) -> set[Any]:
+    """Return the savepoint that a session's savepoint has set on each of its connections."""
+    return {entry[1] for entry in _entries_of(savepoint)}
+
+
+def _entries_of(transaction: Any) -> list[tuple[Any, ...]]:
+    return list(_private(transaction, "_connections").values())
+
+
+def driver_connection(connection: Any) -> object:
+    """Return the driver's connection behind a `Connection`, or None if it has none now."""
+    # The public attribute `connection` would reconnect another thread's invalidated connection.
+    pooled = _private(connection, "_dbapi_connection")
+    dbapi = None if pooled is None else pooled.dbapi_connection
+    return getattr(dbapi, "driver_connection", dbapi)
+
+
+def name_of(savepoint: Any) -> str:
+    """Return the name in SQL of a connection's savepoint."""
+    return str(_private(savepoint, "_savepoint"))
+
+
+def enclosing(savepoint: Any) -> Any:
+    """Return the savepoint around a connection's savepoint, or None."""
+    return _private(savepoint, "_previous_nested")
+
+
+def intercept_ending(connection: Any, handler: Callable[[str, Callable[[], None]], None]) -> None:
+    """Call `handler(verb, end)` in place of the next commit or rollback of a `Connection`.
+
+    An event can observe an ending, but can neither omit it nor catch its error.
+    """
+
+    def replacement(verb: str) -> None:
+        for name in _ENDINGS.values():
+            vars(connection).pop(name, None)
+        handler(verb, getattr(connection, _ENDINGS[verb]))
+
+    for verb, name in _ENDINGS.items():
+        setattr(connection, name, partial(replacement, verb))

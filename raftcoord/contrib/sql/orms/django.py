@@ -1,0 +1,97 @@
+"""What Django must learn of the statements that the library sends beneath it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from importlib import import_module
+from typing import Any
+
+from raftcoord.contrib.sql.operations.driver import Discard, Driver, unusable
+from raftcoord.contrib.sql.operations.orm import Orm
+
+
+class Django(Orm):
+    """One of Django's `connections`. Creating it connects, as Django's own queries do.
+
+    Attributes:
+        connection: the driver's connection.
+    """
+
+    is_present = True
+    remedy_for_transaction = (
+        "call this outside atomic(). With ATOMIC_REQUESTS, the view needs @non_atomic_requests for"
+        " each database"
+    )
+
+    def __init__(self, wrapper: Any) -> None:
+        wrapper.close_if_health_check_failed()
+        wrapper.ensure_connection()
+        self.wrapper = wrapper
+        self.connection = wrapper.connection
+
+    async def discard(self, *, is_lost: bool) -> None:
+        if self.wrapper.connection is not self.connection:  # `atomic` has replaced it already
+            return
+        hooks = self.wrapper.run_on_commit
+        with suppress(Exception):
+            self.wrapper.close()
+        self.wrapper.run_on_commit = hooks  # they are due if the cluster has decided to commit
+
+    async def abort_savepoint(self, run: Callable[[str], Awaitable[object]]) -> bool:
+        if self.wrapper.in_atomic_block:
+            self.wrapper.set_rollback(True)
+        return bool(self.wrapper.in_atomic_block)
+
+    def forget_savepoints(self) -> bool:
+        if self.wrapper.in_atomic_block:
+            # Each `atomic` without a savepoint passes the rollback on to the enclosing one.
+            self.wrapper.savepoint_ids = [None] * len(self.wrapper.savepoint_ids)
+            self.wrapper.set_rollback(True)
+        return bool(self.wrapper.in_atomic_block)
+
+    @contextmanager
+    def atomic(self, db: Driver, *first_hooks: Callable[[], None]) -> Iterator[None]:
+        """Run the block in Django's `atomic`, and raise if that does not keep the block's work."""
+        failure: BaseException | None = None
+        try:
+            with import_module("django.db.transaction").atomic(self.wrapper.alias):
+                for hook in first_hooks:
+                    self.wrapper.on_commit(hook)
+                try:
+                    yield
+                    self.wrapper.validate_no_broken_transaction()  # it would roll back in silence
+                except BaseException as error:
+                    failure = error
+                    raise
+        except Exception as error:
+            if not db.is_lost_savepoint(error):
+                raise
+            # Django's rollback to the savepoint hides the error that has ended the transaction.
+            if failure is None or isinstance(failure, Discard) or db.is_lost_savepoint(failure):
+                raise unusable("ended") from error
+            raise failure from failure.__cause__
+
+    @contextmanager
+    def two_phase(self) -> Iterator[None]:
+        """Update Django's state in place of its `commit` and `rollback`, which cannot be used."""
+        wrapper = self.wrapper
+        autocommit = wrapper.autocommit
+        hooks = list(wrapper.run_on_commit)
+        was_in_atomic_block = wrapper.in_atomic_block
+        wrapper.autocommit = False  # `Branch` switches the driver's connection
+        try:
+            yield
+        except BaseException:
+            wrapper.run_on_commit = hooks
+            wrapper.needs_rollback = False
+            raise
+        finally:
+            wrapper.autocommit = autocommit
+            # Without autocommit, an `atomic` whose connection was closed leaves this set, and
+            # Django would never connect again.
+            wrapper.in_atomic_block = was_in_atomic_block
+        if autocommit:
+            wrapper.run_and_clear_commit_hooks()
+        else:
+            wrapper.run_commit_hooks_on_set_autocommit_on = True
