@@ -42,7 +42,8 @@ def check(history: History) -> Iterator[Violation]:
 
 def _never_owned(history: History) -> str | None:
     """Return "a key" or "a partition" if no process has owned one."""
-    owned = {item.arguments["name"] for item in history.of("native.own")}
+    # The history has each name after that of the ring.
+    owned = {item.arguments["name"].rpartition("/")[2] for item in history.of("native.own")}
     reads = (item.answer for item in history.of("native.ring") if item.ok)
     partitions = {name for ring in reads for name in ring.get("partitions", ())}
     if not owned - partitions:
