@@ -88,9 +88,11 @@ class Django(Orm):
             raise
         finally:
             wrapper.autocommit = autocommit
-            # Without autocommit, an `atomic` whose connection was closed leaves this set, and
-            # Django would never connect again.
+            # Without autocommit, an `atomic` that loses its connection does not reset these two,
+            # and Django would never connect again.
             wrapper.in_atomic_block = was_in_atomic_block
+            if wrapper.closed_in_transaction and not was_in_atomic_block:
+                wrapper.connection = None
         if autocommit:
             wrapper.run_and_clear_commit_hooks()
         else:

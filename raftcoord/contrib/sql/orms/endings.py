@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Any
 from weakref import WeakSet
 
+from raftcoord.client import Misused
 from raftcoord.contrib.sql.orms import alchemy_private, begin_hooks
 from raftcoord.errors import OutcomeUnknown
 
@@ -36,10 +37,11 @@ def protect(wrapper: Any, *, has_committed: bool) -> None:
         is_unused = begin_hooks.is_due(wrapper)
         try:
             on_connection()
-        except Exception as error:
-            if not wrapper.invalidated:
-                raise
-            if verb == "rollback":  # the server has done that
+        except Misused:  # from `forbid_ending`, in a later block
+            raise
+        except Exception as error:  # SQLAlchemy does not wrap every error of mysql-connector
+            if verb == "rollback":
+                wrapper.invalidate()  # the end of the connection rolls back too
                 return
             if not (has_committed and is_unused):
                 raise
