@@ -23,6 +23,7 @@ RUN_ELSEWHERE = {
     "guides/frameworks.md": "tests/contrib/test_frameworks.py",
     "guides/schedules.md": "tests/contrib/test_frameworks.py",
     "guides/databases.md": "tests/contrib/test_databases_guide.py",
+    "guides/transfers.md": "tests/contrib/test_transfers_guide.py",
     "guides/etcd.md": "tests/contrib/etcd/test_guide.py",
 }
 """Pages that need other software → their test. Only the steps that manage the cluster run here."""
