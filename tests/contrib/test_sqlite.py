@@ -88,6 +88,7 @@ def test_a_step_commits_once_and_keeps_the_mode(file):
     with sql.step(db, DO) as step:
         assert not step.do
     assert db.in_transaction == file.is_always_open
+    assert {name: getattr(db, name) for name in file.options} == file.options
     db.execute(INSERT, ["later"])
     db.rollback()
     assert file.effects() == (["do", "later"] if file.is_autocommit else ["do"])
@@ -143,7 +144,7 @@ def test_a_block_cannot_end_its_transaction(file, ending):
     assert file.effects() == ["do"]
 
 
-@pytest.mark.parametrize("ending", ["returns", "writes", "refuses"])
+@pytest.mark.parametrize("ending", ["returns", "writes", "writes in a savepoint", "refuses"])
 def test_a_step_that_catches_a_rollback_by_sqlite_commits_nothing(file, ending):
     db = file.connect()
     sql.setup(db)
@@ -154,10 +155,32 @@ def test_a_step_that_catches_a_rollback_by_sqlite_commits_nothing(file, ending):
         if ending == "writes":
             with suppress(sqlite3.DatabaseError):
                 db.execute(INSERT, ["after"])  # Python has cached this statement
+        if ending == "writes in a savepoint":
+            with suppress(sqlite3.DatabaseError):
+                db.execute("savepoint inner")
+                db.execute(INSERT, ["after"])
+                db.execute("release inner")
         if ending == "refuses":
             step.refuse()
     assert (file.effects(), file.do("select * from raftcoord_steps")) == ([], [])
     assert (apply(db), file.effects()) == (200, ["do"])
+
+
+@pytest.mark.parametrize("journal", ["wal"])
+def test_a_cursor_outlasts_the_rollback_of_a_savepoint(file):
+    if file.options.get("autocommit"):
+        pytest.skip("in this mode, the guard against SQLite's own rollback aborts the cursor")
+    db = file.connect()
+    sql.setup(db)
+    file.do("create table wanted as select 'a' union select 'b' union select 'c' union select 'd'")
+    with sql.step(db, DO):
+        for (action,) in db.execute("select * from wanted"):
+            db.execute("savepoint item")
+            db.execute(INSERT, [action])
+            if action == "a":
+                db.execute("rollback to item")
+            db.execute("release item")
+    assert file.effects() == ["b", "c", "d"]
 
 
 def test_a_change_of_the_schema_is_part_of_the_step(file):

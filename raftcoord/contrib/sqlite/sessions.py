@@ -266,6 +266,7 @@ class Sqlite(Portable):
             await self._use(_begin)
             progress = await super().lock_step(barrier, expires_in)
         self.orm.record_begun(is_begun=True)
+        await self._use(_expire_at_rollback)
         return progress
 
     @scope
@@ -275,7 +276,9 @@ class Sqlite(Portable):
 
         def guard(connection: sqlite3.Connection) -> None:
             def authorize(action: int, *_: object) -> int:
-                is_alone = action in _WRITES and not connection.in_transaction
+                # Outside a transaction, a savepoint begins one, and its release commits.
+                can_commit = action in _WRITES or action == sqlite3.SQLITE_SAVEPOINT
+                is_alone = can_commit and not connection.in_transaction
                 if action == sqlite3.SQLITE_TRANSACTION or is_alone:
                     denied.append(connection.in_transaction)
                     return sqlite3.SQLITE_DENY
@@ -322,9 +325,10 @@ def _adjust(connection: sqlite3.Connection, expires_in: float | None, before: _B
         before: receives the former values. A cancelled caller would never get a returned value.
     """
     # SQLite can roll back by itself, after which each write of the block would commit alone. In
-    # its default mode, Python first sends BEGIN, which `around_block` rejects.
-    if isinstance(mode := getattr(connection, "autocommit", None), bool):
-        before.attributes["autocommit"] = mode
+    # its default mode, Python first sends BEGIN, which `around_block` rejects. With `autocommit =
+    # True`, that mode would make commit() and `with connection` fail; see `_expire_at_rollback`.
+    if _is_always_open(connection):
+        before.attributes["autocommit"] = False
         setattr(connection, "autocommit", _LEGACY_MODE)  # noqa: B010  # Python 3.11 lacks it
     _end(connection, "commit")
     if connection.isolation_level is None:
@@ -339,6 +343,15 @@ def _adjust(connection: sqlite3.Connection, expires_in: float | None, before: _B
         before.pragmas["busy_timeout"] = timeout
         limit = math.ceil(min(max(expires_in * 1000, _MIN_TIMEOUT), timeout))
         _execute(connection, f"pragma busy_timeout = {limit}")
+
+
+def _expire_at_rollback(connection: sqlite3.Connection) -> None:
+    """With `autocommit = True`, make `around_block` see each write after SQLite's own rollback."""
+    # An authorizer sees only statements that are compiled, and a rollback of the schema has all
+    # compiled anew. The price: the rollback of a savepoint aborts the open cursors.
+    if getattr(connection, "autocommit", None) is True:
+        _execute(connection, "create temp view raftcoord_step as select 1")
+        _execute(connection, "drop view temp.raftcoord_step")
 
 
 def _restore(connection: sqlite3.Connection, before: _Before) -> None:

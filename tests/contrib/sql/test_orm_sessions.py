@@ -21,8 +21,8 @@ from sqlalchemy.orm import (
 from raftcoord.client import Client, Message, Misused
 from raftcoord.contrib import sql
 from raftcoord.errors import TransactionDecided
-from tests.contrib.sql.databases import Database, on
-from tests.contrib.sql.programs import MAIL, SERVERS, count_rows
+from tests.contrib.sql.databases import Database, execute, on
+from tests.contrib.sql.programs import MAIL, SERVERS, count_rows, effects, insert
 
 DO = Message("test", 1, "bank", ask="in_order", uid="1-a")
 BEFORE, AFTER = [(1, 100), (2, 100)], [(1, 70), (3, 30)]
@@ -198,3 +198,18 @@ def test_two_phase_commit_includes_unflushed_changes(
         with sql.transaction(client, {"bank": bank}):
             change(session)
         assert accounts(database) == AFTER
+
+
+@on("sqlite")
+def test_django_on_sqlite_keeps_its_mode_around_a_step(database: Database) -> None:
+    database.do("create table effects (action text unique on conflict rollback)")
+    db = database.connect("django")
+    sql.setup(db)
+    with pytest.raises(Misused, match="was ended inside the block"), sql.step(db, DO):
+        for _ in range(3):  # SQLite rolls back at the second, and Python has cached the third
+            with suppress(Exception):
+                execute(db, insert("repeated"))
+    with sql.step(db, DO):
+        db.on_commit(lambda: execute(db, insert("hook")))
+    execute(db, insert("later"))
+    assert effects(database) == ["hook", "later"]
