@@ -2,7 +2,8 @@
 
 An upper limit on its version would bind every application. But a missing name must never count as
 an empty value: a step would then commit without its session's changes. So each function here raises
-Misused if its name is missing, and `check` tests those that are needed only after a commit.
+Misused if its name is missing, and `check` tests those that are needed only after a commit or
+an error.
 """
 
 from __future__ import annotations
@@ -33,9 +34,12 @@ def _private(owner: object, name: str) -> Any:
 
 
 def check(connection: Any) -> None:
-    """Raise Misused if a `Connection` lacks a name."""
+    """Raise Misused if a `Connection` or its savepoint lacks a name."""
     for name in ("_dbapi_connection", *_ENDINGS.values()):
         _private(connection, name)
+    if (savepoint := connection.get_nested_transaction()) is not None:
+        name_of(savepoint)
+        enclosing(savepoint)
 
 
 def all_sessions() -> list[Any]:
