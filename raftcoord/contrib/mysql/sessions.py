@@ -315,15 +315,11 @@ class MySql(Portable):
         except Exception as error:
             if code_of(error) != codes.RECORD_CHANGED:
                 raise
-            await (self.abort() if await self._is_intact() else self.abort_without_savepoints())
+            if await self.in_transaction():  # older versions roll back only the statement
+                await self.abort()
+            else:
+                await self.abort_without_savepoints()
             raise refusal from error
-
-    async def _is_intact(self) -> bool:
-        """Return whether MariaDB has kept the transaction after an error, as older versions do."""
-        # Not `in_transaction`: a two-phase transaction stays open after its work is rolled back.
-        return await self.in_transaction() and (
-            await self.attempt([codes.XA_STATE], "savepoint raftcoord_intact") is not None
-        )
 
     @scope
     async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:

@@ -148,10 +148,14 @@ def test_a_stale_token_fails_a_step_unless_that_refuses(database, variant):
     indirect=["database"],
 )
 def test_a_successor_reads_the_commit_of_an_open_transaction(database, rivals, level):
+    conflict = psycopg.errors.SerializationFailure
+    if (database.kind, level) == ("mariadb", "serializable"):
+        conflict = Misused  # with innodb_snapshot_isolation, the default from 11.6 on
+
     def read(other):
         isolate(database, other, level)
         while True:
-            with suppress(psycopg.errors.SerializationFailure):
+            with suppress(conflict):
                 sql.fence(other, name="stock", token=2)
                 found = execute(other, COUNT)
                 other.commit()
