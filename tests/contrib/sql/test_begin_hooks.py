@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 from sqlalchemy import event
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, sessionmaker
 
 from raftcoord.client import GuardFailed, Misused
 from raftcoord.contrib import sql
 from tests.contrib.sql.databases import execute, on
-from tests.contrib.sql.programs import DO, apply, count_rows, effects, insert, run
+from tests.contrib.sql.programs import DO, MYSQL, UNDO, apply, count_rows, effects, insert, run
 
 pytestmark = pytest.mark.usefixtures("tables")
 each_hook = pytest.mark.parametrize("hook", ["after_begin", "begin"])
@@ -101,3 +101,41 @@ def test_sqlalchemys_recipe_for_sqlite_transactions(database, variant, begin):
 
     run(database, variant, work, isolation_level=None)
     assert effects(database) == ["do", "fenced"]
+
+
+@pytest.fixture
+def tenants(database, new_database):
+    """Provide two databases, and a function that opens a session in one. All share a connection."""
+    other = new_database(database.kind)
+    other.do("create table effects (action varchar(100))")
+    sessions = sessionmaker(database.engine())
+
+    @event.listens_for(sessions, "after_begin")
+    def use(session, transaction, connection):
+        if not transaction.nested:
+            connection.exec_driver_sql(f"use {session.info['tenant']}")
+
+    return (other, database), lambda tenant: sessions(info={"tenant": tenant.name})
+
+
+@on(*MYSQL)
+def test_a_step_is_recorded_in_the_database_that_a_hook_selects(tenants):
+    databases, session_in = tenants
+    for message, expected in ((DO, ["do"]), (DO, ["do"]), (UNDO, ["do", "undo"])):
+        for tenant in databases:
+            with session_in(tenant) as session:
+                apply(session, message)
+            assert effects(tenant) == expected
+
+
+@on(*MYSQL)
+def test_a_part_works_in_the_database_that_a_hook_selects(tenants, raftcoord_client):
+    databases, session_in = tenants
+    for tenant in databases:
+        with session_in(tenant) as session:
+            with sql.transaction(raftcoord_client, {"east": session}) as begun:
+                execute(session, insert("part"))
+            execute(session, insert("later"))
+            session.commit()
+        assert effects(tenant) == ["later", "part"]
+        assert raftcoord_client.transaction_state(begun.id)["state"] == "finished"

@@ -28,6 +28,7 @@ from tests.contrib.sql.banks import (
 from tests.contrib.sql.databases import Database, execute, on
 
 COM_RESET_CONNECTION = 0x1F
+IDLE_TIMEOUTS = "wait_timeout", "idle_transaction_timeout", "idle_write_transaction_timeout"
 
 
 @pytest.fixture
@@ -92,11 +93,16 @@ def test_a_frozen_clients_part_is_busy_and_not_acknowledged(bank: Bank) -> None:
 
 
 @on("mariadb")
+@pytest.mark.parametrize("timeout", IDLE_TIMEOUTS)
 def test_the_server_disconnects_a_frozen_client(
-    bank: Bank, monkeypatch: pytest.MonkeyPatch
+    bank: Bank, monkeypatch: pytest.MonkeyPatch, timeout: str
 ) -> None:
     monkeypatch.setattr(xa, "GRACE", 1.0)
-    _, part = bank.decided(wait=0)
+    bank.database.do(f"set global {timeout} = 3600")
+    try:
+        _, part = bank.decided(wait=0)
+    finally:
+        bank.database.do(f"set global {timeout} = default")
     await_disconnect(bank.database, part.connection.thread_id())
     assert (bank.recover(), bank.amount()) == (["committed"], 70)
 
@@ -297,6 +303,8 @@ def test_the_sessions_settings_are_restored(bank: Bank, autocommit: int) -> None
         "lock_wait_timeout": 78,
         "wait_timeout": 79,
     }
+    if bank.database.kind == "mariadb":
+        settings |= {"idle_transaction_timeout": 80, "idle_write_transaction_timeout": 81}
     execute(connection, "set " + ", ".join(f"{name} = {value}" for name, value in settings.items()))
     with transaction(bank.client, {"east": connection}):
         execute(connection, WITHDRAWAL)
