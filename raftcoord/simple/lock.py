@@ -5,8 +5,8 @@ from types import TracebackType
 from typing import Self
 
 from raftcoord import arguments
-from raftcoord.client.runtime.coroutines import complete
 from raftcoord.cluster_name import ClusterName
+from raftcoord.coroutines import complete
 from raftcoord.errors import NotHolder
 from raftcoord.simple.retries import LockRetries
 from raftcoord.simple.server import Server, duration

@@ -3,8 +3,8 @@
 from datetime import timedelta
 
 from raftcoord import arguments
-from raftcoord.client.runtime.coroutines import complete
 from raftcoord.cluster_name import ClusterName
+from raftcoord.coroutines import complete
 from raftcoord.errors import NotPrepared
 from raftcoord.simple.retries import TransactionRetries
 from raftcoord.simple.server import Server, duration

@@ -167,9 +167,8 @@ def test_a_step_that_catches_a_rollback_by_sqlite_commits_nothing(file, ending):
 
 
 @pytest.mark.parametrize("journal", ["wal"])
+@pytest.mark.parametrize("file", ["default", "isolation_level=None"], indirect=True)
 def test_a_cursor_outlasts_the_rollback_of_a_savepoint(file):
-    if file.options.get("autocommit"):
-        pytest.skip("in this mode, the guard against SQLite's own rollback aborts the cursor")
     db = file.connect()
     sql.setup(db)
     file.do("create table wanted as select 'a' union select 'b' union select 'c' union select 'd'")

@@ -70,7 +70,9 @@ DEPENDENCY_TESTS = (
     *files("cli", "access certs keys manual output proxies serve transactions views"),
     # The database drivers and SQLAlchemy
     *files("contrib/sagas", "begin_hooks drivers outbox steps waits"),
-    *files("contrib/sql", "begin_hooks cancellation fences orm_sessions senders"),
+    *files(
+        "contrib/sql", "async_transactions begin_hooks cancellation fences orm_sessions senders"
+    ),
     *files("contrib", "postgres sqlite"),
 )
 """Tests of the code that calls each dependency."""

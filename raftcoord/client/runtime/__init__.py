@@ -12,7 +12,6 @@
 - `imports`: imports that are safe in a process that forks.
 - `waits`: waits that Ctrl-C interrupts on every system.
 - `jitter`: random delays, orders and names.
-- `coroutines`: runs a coroutine without an event loop.
 - `callables`: checks for user-supplied functions.
 - `interpreter`: all inspection of frames, opcodes and reference counts.
 - `handles`: base class of objects that cannot leave their process.

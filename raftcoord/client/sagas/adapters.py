@@ -14,10 +14,10 @@ from typing import Any, TypeVar
 from raftcoord.client.aio.client import AsyncClient
 from raftcoord.client.runtime import threads, waits
 from raftcoord.client.runtime.callables import ensure_finished
-from raftcoord.client.runtime.coroutines import complete
 from raftcoord.client.sagas.messages import Message
 from raftcoord.client.sync.client import Client
 from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.coroutines import complete
 
 T = TypeVar("T")
 StepFunction = Callable[[Message], Any]

@@ -45,8 +45,6 @@ afterwards, so the journal can reappear and roll the commit back.
 """
 _MIN_TIMEOUT: Final = 200
 """Milliseconds for which a step waits for the lock even at its deadline."""
-_LEGACY_MODE: Final = -1
-"""`sqlite3.LEGACY_TRANSACTION_CONTROL`, which Python 3.11 lacks."""
 _WRITES: Final = (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE)
 _LOCKED: Final = (
     "SQLite has one writer at a time. Another transaction outlasted this connection's timeout, or"
@@ -312,10 +310,14 @@ class Sqlite(Portable):
 
 @dataclass
 class _Before:
-    """The former values of what `stepping` has changed, by name."""
+    """The former values of what `stepping` has changed.
+
+    Attributes:
+        had_no_level: whether the connection's `isolation_level` was None.
+    """
 
     pragmas: dict[str, int] = field(default_factory=dict)
-    attributes: dict[str, object] = field(default_factory=dict)
+    had_no_level: bool = False
 
 
 def _adjust(connection: sqlite3.Connection, expires_in: float | None, before: _Before) -> None:
@@ -324,15 +326,11 @@ def _adjust(connection: sqlite3.Connection, expires_in: float | None, before: _B
     Args:
         before: receives the former values. A cancelled caller would never get a returned value.
     """
-    # SQLite can roll back by itself, after which each write of the block would commit alone. In
-    # its default mode, Python first sends BEGIN, which `around_block` rejects. With `autocommit =
-    # True`, that mode would make commit() and `with connection` fail; see `_expire_at_rollback`.
-    if _is_always_open(connection):
-        before.attributes["autocommit"] = False
-        setattr(connection, "autocommit", _LEGACY_MODE)  # noqa: B010  # Python 3.11 lacks it
     _end(connection, "commit")
-    if connection.isolation_level is None:
-        before.attributes["isolation_level"] = None
+    # SQLite can roll back by itself, after which each write of the block would commit alone. With
+    # an isolation level, Python first sends BEGIN, which `around_block` rejects.
+    if connection.isolation_level is None and not _ignores_level(connection):
+        before.had_no_level = True
         connection.isolation_level = "DEFERRED"
     ((level,),) = _execute(connection, "pragma synchronous")
     if level < _EXTRA:
@@ -345,11 +343,16 @@ def _adjust(connection: sqlite3.Connection, expires_in: float | None, before: _B
         _execute(connection, f"pragma busy_timeout = {limit}")
 
 
+def _ignores_level(connection: sqlite3.Connection) -> bool:
+    """Return whether `autocommit`, from Python 3.12 on, replaces the isolation level."""
+    return isinstance(getattr(connection, "autocommit", None), bool)
+
+
 def _expire_at_rollback(connection: sqlite3.Connection) -> None:
-    """With `autocommit = True`, make `around_block` see each write after SQLite's own rollback."""
+    """Let `around_block` see each write after SQLite's own rollback, if Python sends no BEGIN."""
     # An authorizer sees only statements that are compiled, and a rollback of the schema has all
-    # compiled anew. The price: the rollback of a savepoint aborts the open cursors.
-    if getattr(connection, "autocommit", None) is True:
+    # compiled anew. The price is that the rollback of a savepoint aborts the open cursors.
+    if _ignores_level(connection):
         _execute(connection, "create temp view raftcoord_step as select 1")
         _execute(connection, "drop view temp.raftcoord_step")
 
@@ -359,9 +362,10 @@ def _restore(connection: sqlite3.Connection, before: _Before) -> None:
     _end(connection, "rollback")
     for name, value in before.pragmas.items():
         _execute(connection, f"pragma {name} = {value}")
-    # `autocommit = False` comes last, because it begins a transaction.
-    for name, former in reversed(before.attributes.items()):
-        setattr(connection, name, former)
+    if before.had_no_level:
+        connection.isolation_level = None
+    if _is_always_open(connection):
+        _execute(connection, "begin")
 
 
 def _denied(*, was_open: bool) -> Misused:

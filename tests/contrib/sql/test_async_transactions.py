@@ -2,7 +2,7 @@
 
 import asyncio
 import types
-from contextlib import closing, suppress
+from contextlib import suppress
 from datetime import timedelta
 from itertools import count
 
@@ -18,7 +18,6 @@ from raftcoord.contrib.sql import cancellation
 from raftcoord.errors import OutcomeUnknown, TransactionDecided
 from tests.contrib.helpers import absent_standby
 from tests.contrib.sql.banks import WITHDRAWAL
-from tests.contrib.sql.cutting import Cutter
 from tests.contrib.sql.databases import on, through
 from tests.contrib.sql.pools import Pool, serve, transaction
 from tests.contrib.sql.programs import MAIL, count_rows, effects
@@ -175,30 +174,6 @@ def test_an_unknown_decision_reaches_the_caller(bank, variant, raftcoord_cluster
 
     serve(raftcoord_cluster, variant, main)
     assert (bank.recover_released(), bank.amount()) == (["committed"], 70)
-
-
-@through("postgres asyncpg session", "postgres psycopg_async", "mariadb asyncmy session")
-def test_a_frozen_database_does_not_hold_a_cancelled_request(
-    bank, variant, raftcoord_cluster, monkeypatch
-):
-    monkeypatch.setattr(cancellation, "GRACE", 0.1)
-
-    async def main(client):
-        async with Pool(proxy.database, variant) as pool:
-            with pytest.raises(TimeoutError):
-                async with asyncio.timeout(None) as limit, pool.request() as db:
-                    async with transaction(client, east=db) as done:
-                        await db.execute(WITHDRAWAL)
-                        proxy.is_frozen = True
-                        limit.reschedule(asyncio.get_running_loop().time() + 0.05)
-            proxy.is_frozen = False
-            assert done.decision == "abort"
-            async with pool.request() as db, transaction(client, east=db):
-                await db.execute(WITHDRAWAL)
-
-    with closing(Cutter(bank.database)) as proxy:
-        serve(raftcoord_cluster, variant, main)
-    assert bank.amount() == 70
 
 
 class Canceller:

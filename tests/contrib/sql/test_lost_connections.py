@@ -4,6 +4,7 @@ The caller's outcome must match the rows, the next request on the pool must succ
 must finish everything.
 """
 
+import asyncio
 from contextlib import AsyncExitStack, closing, suppress
 from importlib import import_module
 from traceback import format_exception
@@ -13,10 +14,11 @@ from msgspec.structs import replace
 
 from raftcoord.contrib import sql
 from raftcoord.contrib.mysql import handover
+from raftcoord.contrib.sql import cancellation
 from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.clean_up import listed
 from raftcoord.errors import OutcomeUnknown
-from tests.contrib.sql.banks import PreparedPart
+from tests.contrib.sql.banks import WITHDRAWAL, PreparedPart
 from tests.contrib.sql.cutting import Cutter
 from tests.contrib.sql.databases import execute, is_async, on, through
 from tests.contrib.sql.pools import Pool, serve, transaction
@@ -79,6 +81,7 @@ def test_transaction(bank, variant, cutter, raftcoord_cluster):
             for number, cut in enumerate(cutter.cuts()):
                 with cutter.cutting(*cut):
                     done, error = await transfer(client, (east, west), str(number))
+                assert "AsyncAdapt" not in type(error).__qualname__, "no program catches that"
                 if isinstance(error, OutcomeUnknown):  # in the ORM's own commit after the block
                     assert "begin" in variant
                     assert "has committed" in str(error)
@@ -305,3 +308,26 @@ def test_later_work_that_is_lost_fails_the_sessions_commit(database, cutter, raf
             with pytest.raises(Exception, match=r"(?i)connection|server"):
                 session.commit()
     assert (effects(database), count_rows(database, "outbox")) == (["done"] * 2, 0)
+
+
+@through("postgres asyncpg session", "postgres psycopg_async", "mariadb asyncmy session")
+def test_a_frozen_database_does_not_hold_a_cancelled_request(
+    bank, variant, cutter, raftcoord_cluster, monkeypatch
+):
+    monkeypatch.setattr(cancellation, "GRACE", 0.1)
+
+    async def main(client):
+        async with Pool(cutter.database, variant) as pool:
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(None) as limit, pool.request() as db:
+                    async with transaction(client, east=db) as done:
+                        await db.execute(WITHDRAWAL)
+                        cutter.is_frozen = True
+                        limit.reschedule(asyncio.get_running_loop().time() + 0.05)
+            cutter.is_frozen = False
+            assert done.decision == "abort"
+            async with pool.request() as db, transaction(client, east=db):
+                await db.execute(WITHDRAWAL)
+
+    serve(raftcoord_cluster, variant, main)
+    assert bank.amount() == 70

@@ -117,7 +117,11 @@ class Alchemy(Orm):
     async def send_begin(self) -> None:
         # Beneath the wrapper, whose begin hooks must wait for the transaction. Unlike SELECT, SHOW
         # takes no snapshot, so a hook can still set the isolation level.
-        await self._call(lambda: self.wrapper.connection.cursor().execute("show timezone"))
+        try:
+            await self._call(lambda: self.wrapper.connection.cursor().execute("show timezone"))
+        except self.wrapper.dialect.loaded_dbapi.Error as error:
+            # The adapter's own class is internal, so no program catches it.
+            raise error.__cause__ or error from None
 
     async def send_end(self, verb: Literal["commit", "rollback"]) -> None:
         await self._call(getattr(self.wrapper.connection, verb))
