@@ -1,9 +1,11 @@
 """Moves money between two databases while clients, database servers and nodes fail.
 
     python -m tests.contrib.killing mariadb --transfers 10000 --faults 200 --seed 1
+    python -m tests.contrib.killing mariadb --transfers 3000 --faults 100 --asyncio
 
 The east database is PostgreSQL; the argument names the west one. The seed determines the faults and
-the amounts, but not the timing of the processes.
+the amounts, but not the timing of the processes. The clients run the program `transfers`, or with
+`--asyncio` the program `async_transfers`, which also cancels its tasks.
 
 A part is prepared for only milliseconds, so a fault at a random moment often meets none. Every
 other round of faults is therefore aimed: it strikes while a client is suspended with a prepared
@@ -32,8 +34,9 @@ from raftcoord.client import Client
 from raftcoord.contrib import sql
 from tests.client.harness import listed_transactions
 from tests.cluster.harness import LocalCluster, real_cluster, wait_for
-from tests.contrib import mysql_server, servers
+from tests.contrib import mysql_server, packages, servers
 from tests.contrib.transfers import ACCOUNTS, ERRORS, TIMEOUT, connect
+from tests.project.constraints import all_pins, write_constraints
 from tests.project.runner import ROOT
 
 Server = servers.Server | mysql_server.Server
@@ -41,6 +44,10 @@ KINDS = "postgres", *mysql_server.KINDS
 CLIENTS = 3
 OPENING_BALANCE = 1_000
 RECOVERY_INTERVAL = 0.2
+ASYNC_POSTGRES_DRIVERS = "asyncpg", "psycopg_async"
+ASYNC_MYSQL_DRIVERS = "asyncmy", "aiomysql"
+OUTCOMES = "committed", "aborted", "unknown", "cancelled"
+"""The words with which a client reports the end of a transfer."""
 
 
 class Fault(NamedTuple):
@@ -70,13 +77,24 @@ def address_of(server: Server) -> str:
     return server.dsn if isinstance(server, servers.Server) else f"mysql:{server.socket}"
 
 
+def async_url_of(server: Server, choice: int) -> str:
+    """Return a database's URL for SQLAlchemy. Even and odd choices have different drivers."""
+    if isinstance(server, servers.Server):
+        driver = ASYNC_POSTGRES_DRIVERS[choice % 2]
+        return f"postgresql+{driver}://{servers.USER}@/postgres?host={server.folder}"
+    return server.url(driver=ASYNC_MYSQL_DRIVERS[choice % 2])
+
+
 class TransferProcess:
     """A client that moves money, and what it has reported in all its runs.
 
     Attributes:
-        reported: the ids of the transactions, by the first word of their line.
+        reported: the ids or keys of the transfers, by the first word of their line.
         errors: how often each error ended a transfer.
+        cancellations: the style and the stage of each cancelled transfer, by its key.
     """
+
+    module = "tests.contrib.transfers"
 
     def __init__(self, log: Path, seed: str, *arguments: str) -> None:
         self._log = log
@@ -85,15 +103,17 @@ class TransferProcess:
         self._position = 0
         self.reported: dict[str, list[int]] = defaultdict(list)
         self.errors: Counter[str] = Counter()
+        self.cancellations: dict[int, list[str]] = {}
+        self._running: dict[int, str] = {}
+        """The transaction's id for each transfer that has begun and not ended."""
         self.start()
 
     def start(self) -> None:
-        module = sys.executable, "-m", "tests.contrib.transfers"
         with self._log.open("ab") as log, self._log.with_suffix(".errors").open("ab") as errors:
             self._process = subprocess.Popen(
-                [*module, *self._arguments, next(self._seeds)],
+                [sys.executable, "-m", self.module, *self._arguments, next(self._seeds)],
                 cwd=ROOT,
-                env={**os.environ, "PYTHONPATH": str(ROOT)},
+                env={**os.environ, "PYTHONPATH": f"{ROOT}{os.pathsep}{packages.folder()}"},
                 stdout=log,
                 stderr=errors,
             )
@@ -101,6 +121,18 @@ class TransferProcess:
     def kill(self) -> None:
         self._process.kill()
         self._process.wait()
+
+    def restart(self) -> None:
+        self.kill()
+        self.read()
+        self._running.clear()
+        self.start()
+
+    def check_pools(self) -> None:
+        """Fail if a connection stays checked out. The blocking program has no pool."""
+
+    def error_output(self) -> str:
+        return self._log.with_suffix(".errors").read_text()[-4_000:]
 
     def freeze(self) -> None:
         self._process.send_signal(signal.SIGSTOP)
@@ -111,21 +143,45 @@ class TransferProcess:
     def read(self) -> None:
         """Add the new lines of the output to the attributes. Fail if the client has crashed."""
         has_crashed = self._process.poll() not in (None, -signal.SIGKILL)
-        assert not has_crashed, self._log.with_suffix(".errors").read_text()[-4_000:]
+        assert not has_crashed, self.error_output()
         with self._log.open("rb") as log:
             log.seek(self._position)
             lines = [line for line in log if line.endswith(b"\n")]
         self._position += sum(map(len, lines))
         for line in lines:
-            word, number, *error = line.decode().split()
-            self.reported[word].append(int(number))
-            self.errors.update(error)
+            word, number, *details = line.decode().split()
+            self._record(word, int(number), details)
+
+    def _record(self, word: str, key: int, details: list[str]) -> None:
+        self.reported[word].append(key)
+        if word == "begun":
+            self._running[key] = details[0] if details else str(key)
+        elif word == "cancelled":
+            self.cancellations[key] = details
+        else:
+            self.errors.update(details)
+        if word in OUTCOMES:
+            self._running.pop(key, None)
 
     def has_part_in(self, server: Server) -> bool:
-        """Return whether the client's latest transfer has a prepared part in this server."""
+        """Return whether a running transfer of the client has a prepared part in this server."""
         self.read()
-        latest = self.reported["begun"][-1:]
-        return any(f":{number}:" in name for name in server.prepared() for number in latest)
+        running = self._running.values()
+        return any(f":{number}:" in name for name in server.prepared() for number in running)
+
+
+class AsyncTransferProcess(TransferProcess):
+    """A client whose tasks share pools, and are cancelled at random."""
+
+    module = "tests.contrib.async_transfers"
+
+    def check_pools(self) -> None:
+        def rounds() -> int:
+            self.read()
+            return len(self.reported["idle"])
+
+        before = rounds()
+        wait_for(lambda: rounds() > before, f"the connections of {self._arguments} to return")
 
 
 class Recovery(threading.Thread):
@@ -165,7 +221,9 @@ class Recovery(threading.Thread):
 class Run:
     """Two databases with their recoveries, and the clients. `exits` ends them."""
 
-    def __init__(self, cluster: LocalCluster, kind: str, seed: int, exits: ExitStack) -> None:
+    def __init__(
+        self, cluster: LocalCluster, kind: str, seed: int, exits: ExitStack, *, is_async: bool
+    ) -> None:
         self._cluster = cluster
         self._nodes = ",".join(f"127.0.0.1:{cluster.port + number}" for number in range(3))
         self._chance = random.Random(seed)
@@ -180,10 +238,14 @@ class Run:
         for recovery in self._recoveries:
             exits.callback(recovery.stop)
         self._clients: list[TransferProcess] = []
-        arguments = self._nodes, address_of(self._east), address_of(west)
+        process = AsyncTransferProcess if is_async else TransferProcess
         for number in range(CLIENTS):
             log = cluster.folder.parent / f"client-{number}.log"
-            self._clients.append(TransferProcess(log, f"{seed}/{number}", *arguments))
+            if is_async:  # each client has another pair of drivers
+                databases = async_url_of(self._east, number), async_url_of(west, number // 2)
+            else:
+                databases = address_of(self._east), address_of(west)
+            self._clients.append(process(log, f"{seed}/{number}", self._nodes, *databases))
             exits.callback(self._clients[-1].kill)
         self._faults: Counter[str] = Counter()
         self._hits: Counter[str] = Counter()
@@ -212,6 +274,8 @@ class Run:
         client = self._chance.choice(self._clients)
         seconds = self._chance.uniform(0.1, 1.25 * TIMEOUT)
         server = self._servers.get(fault.victim, self._west)
+        if fault == ("kill", "client"):
+            client.check_pools()  # the kill would hide a leak
         if is_aimed:
             wait_for(lambda: _freeze_if_prepared(client, server), "a prepared part", interval=0.005)
         elif fault.victim == "client":
@@ -220,8 +284,7 @@ class Run:
         self._hits[str(fault)] += is_aimed or bool(server.prepared())
         match fault:
             case ("kill", "client"):
-                client.kill()
-                client.start()
+                client.restart()
             case ("freeze", "client"):
                 time.sleep(seconds)
                 wait_for(lambda: not client.has_part_in(server), "the frozen client's part to end")
@@ -255,6 +318,7 @@ class Run:
     def check(self) -> None:
         """Kill the clients, let recovery finish their parts, and check both databases."""
         for each in self._clients:
+            each.check_pools()
             each.kill()
         with Client(self._nodes) as client:
 
@@ -274,15 +338,26 @@ class Run:
             _check_released(server)
         east, west = (dict(each.do("select * from moves")) for each in (self._east, self._west))
         assert east == west, f"half done: {sorted(east.items() ^ west.items())}"
-        lost = set(self._reported("committed")) - east.keys()
-        assert not lost, f"reported as committed, but absent: {lost}"
-        revived = set(self._reported("aborted")) & east.keys()
-        assert not revived, f"reported as aborted, but present: {revived}"
+        self._check_reports(set(east))
         query = "select sum(amount) from accounts"
         sums = [
             server.do(query)[0][0] - ACCOUNTS * OPENING_BALANCE for server in self._servers.values()
         ]
         assert sums == [-sum(east.values()), sum(east.values())]
+        for each in self._clients:  # last, so that it hides no wrong outcome
+            assert not each.reported["unexpected"], f"unexpected error: {each.error_output()}"
+
+    def _check_reports(self, present: set[int]) -> None:
+        """Fail if a caller was misinformed about a transfer, given those in the databases."""
+        for word in "committed", "decided-commit":
+            lost = set(self._reported(word)) - present
+            assert not lost, f"reported as {word}, but absent: {lost}"
+        for word in "aborted", "decided-abort":
+            revived = set(self._reported(word)) & present
+            assert not revived, f"reported as {word}, but present: {revived}"
+        for client in self._clients:
+            for key, (_, stage) in client.cancellations.items():
+                assert stage == "after-block" or key not in present, f"{key} was cancelled {stage}"
 
     def _check_recoveries(self) -> None:
         for recovery in self._recoveries:
@@ -293,15 +368,31 @@ class Run:
 
     def counts(self) -> dict[str, Counter[str]]:
         """Return what has happened. A part counts once for each outcome that it has had."""
-        words = "begun", "committed", "aborted", "unknown"
+        words = "begun", *OUTCOMES
         parts = set().union(*(recovery.parts for recovery in self._recoveries))
         return {
             "transfers": Counter({word: len(self._reported(word)) for word in words}),
             "errors of the clients": sum((client.errors for client in self._clients), Counter()),
+            "cancellations": self._count_cancellations(),
+            "checks of the pools": Counter("idle" for _ in self._reported("idle")),
             "faults": self._faults,
             "faults that met a prepared part": self._hits,
             "outcomes of recovery": Counter(part.outcome for part in parts),
         }
+
+    def _count_cancellations(self) -> Counter[str]:
+        """Count by style and stage. A commit after the block shows that the vote was sent."""
+        decisions = {
+            key: decision
+            for decision in ("commit", "abort")
+            for key in self._reported(f"decided-{decision}")
+        }
+        counts: Counter[str] = Counter()
+        for client in self._clients:
+            for key, (style, stage) in client.cancellations.items():
+                decision = f" ({decisions.get(key, 'unknown')})" if stage == "after-block" else ""
+                counts[f"{style} {stage}{decision}"] += 1
+        return counts
 
 
 def _open_accounts(server: Server) -> None:
@@ -329,11 +420,13 @@ def _check_released(server: Server) -> None:
 
 
 def run(
-    folder: Path, kind: str, *, transfers: int, faults: int, seed: int
+    folder: Path, kind: str, *, transfers: int, faults: int, seed: int, is_async: bool = False
 ) -> dict[str, Counter[str]]:
     """Move money under faults, check the result, and return `Run.counts`."""
+    for driver in ASYNC_MYSQL_DRIVERS if is_async else ():
+        packages.load(driver)
     with real_cluster(folder) as cluster, ExitStack() as exits:
-        running = Run(cluster, kind, seed, exits)
+        running = Run(cluster, kind, seed, exits, is_async=is_async)
         running.inject(transfers=transfers, faults=faults)
         running.check()
         return running.counts()
@@ -346,16 +439,22 @@ def main() -> None:
     parser.add_argument("--transfers", type=int, default=10_000, help="commits, at least")
     parser.add_argument("--faults", type=int, default=200)
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument(
+        "--asyncio", dest="is_async", action="store_true", help="use pools, and cancel tasks"
+    )
     options = vars(parser.parse_args())
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended too
     kind, start = options.pop("west"), time.monotonic()
     with tempfile.TemporaryDirectory(prefix="killing-") as folder:
+        os.environ.setdefault("PIP_CONSTRAINT", write_constraints(Path(folder), all_pins()))
         counts = run(Path(folder), kind, **options)
     for title, counter in counts.items():
         items = ", ".join(f"{name} {number}" for name, number in sorted(counter.items()))
         print(f"{title}: {items or 'none'}")
     seconds = time.monotonic() - start
-    print(f"passed in {seconds:.0f} s: no transfer is half done, and no part is left")
+    print(
+        f"passed in {seconds:.0f} s: no transfer is half done, no part left, no caller misinformed"
+    )
 
 
 if __name__ == "__main__":
