@@ -88,9 +88,14 @@ def check_callback(option: str, function: Any, *, awaited: bool) -> None:
         raise _unprotected(f"{option}={display_name(function)}", f"is a {kind}", field=option)
 
 
+def is_coroutine_function(function: Any) -> bool:
+    """Return whether a function is an `async def`, or a wrapper of one."""
+    return COROUTINE in (_kind(function), _kind(_innermost(function)))
+
+
 def check_coroutine_function(option: str, function: Any) -> None:
     """Raise WrongType unless the function is None, an `async def`, or a wrapper of one."""
-    if function is not None and COROUTINE not in (_kind(function), _kind(_innermost(function))):
+    if function is not None and not is_coroutine_function(function):
         text = (
             f"{option}={display_name(function)} is not a {COROUTINE}: pass an `async def`, or a"
             " functools.partial of one"

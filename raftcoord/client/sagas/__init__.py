@@ -6,4 +6,5 @@
 - `backoff`: the delay before a failed one runs again.
 - `refusals`: lets a barrier abort a step, whatever the step returns.
 - `adapters`: lets the worker use either client.
+- `django_requests`: closes Django's connections after a worker's run.
 """

@@ -6,14 +6,16 @@ thread like any other blocking function.
 
 import asyncio
 import inspect
-import time
+import threading
 from collections.abc import Callable, Collection, Coroutine
 from concurrent import futures
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from raftcoord.client.aio.client import AsyncClient
 from raftcoord.client.runtime import threads, waits
 from raftcoord.client.runtime.callables import ensure_finished
+from raftcoord.client.sagas import django_requests
 from raftcoord.client.sagas.messages import Message
 from raftcoord.client.sync.client import Client
 from raftcoord.client.transport.cluster import ClusterConnection
@@ -21,6 +23,7 @@ from raftcoord.coroutines import complete
 
 T = TypeVar("T")
 StepFunction = Callable[[Message], Any]
+Event = threading.Event | asyncio.Event
 
 
 async def resolve(value: Any) -> Any:
@@ -47,13 +50,25 @@ class BlockingAdapter:
         """Call a step. The timeout has no effect, because a thread cannot be interrupted."""
         return ensure_finished(function, function(message))
 
+    def call_later(self, seconds: float, function: Callable[[], object]) -> Any:
+        """Call a function after a delay, unless `cancel` is called on the result."""
+        timer = threading.Timer(seconds, function)
+        timer.daemon = True
+        with suppress(RuntimeError):  # the step must go ahead even if no thread can start
+            timer.start()
+        return timer
+
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> Any:
         """Start a job and return its future."""
         future = futures.Future[None]()
 
         def run() -> None:
             try:
-                future.set_result(self.execute(coroutine))
+                try:
+                    self.execute(coroutine)
+                finally:
+                    django_requests.close_connections()
+                future.set_result(None)
             except BaseException as error:  # noqa: BLE001  # re-raised by `future.result`
                 future.set_exception(error)
 
@@ -64,8 +79,12 @@ class BlockingAdapter:
     async def wait_for_any(self, jobs: Collection[Any]) -> None:
         waits.for_any(jobs)
 
-    async def sleep(self, seconds: float) -> None:
-        time.sleep(seconds)  # noqa: ASYNC251  # there is no event loop
+    def new_event(self) -> Event:
+        return waits.new_event()
+
+    async def sleep(self, seconds: float, stop: Any) -> None:
+        """Wait until the time has passed or the event is set."""
+        stop.wait(seconds)
 
 
 class AsyncAdapter:
@@ -94,10 +113,24 @@ class AsyncAdapter:
             raise RuntimeError("the step awaited a cancelled task") from error
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> Any:
-        return asyncio.create_task(coroutine)
+        async def run() -> None:
+            async with django_requests.own_thread():
+                await coroutine
+
+        task = asyncio.create_task(run())
+        task.add_done_callback(lambda _: coroutine.close())  # it may never have started
+        return task
+
+    def call_later(self, seconds: float, function: Callable[[], object]) -> Any:
+        return asyncio.get_running_loop().call_later(seconds, function)
 
     async def wait_for_any(self, jobs: Collection[Any]) -> None:
         await asyncio.wait(jobs, return_when=asyncio.FIRST_COMPLETED)
 
-    async def sleep(self, seconds: float) -> None:
-        await asyncio.sleep(seconds)
+    def new_event(self) -> Event:
+        return asyncio.Event()
+
+    async def sleep(self, seconds: float, stop: Any) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await stop.wait()

@@ -16,16 +16,23 @@ from collections import OrderedDict
 from collections.abc import Mapping
 from contextlib import suppress
 from copy import deepcopy
-from typing import Any, Final, TypeVar
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode
 
 from raftcoord.client.aio.transactions import AsyncTrackedTransaction
 from raftcoord.client.errors import Misused
 from raftcoord.client.locks.grants import BaseGrant
-from raftcoord.client.options import TrackedOptions
+from raftcoord.client.options import LockOptions, TrackedOptions
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.sagas import refusals
-from raftcoord.client.sagas.adapters import AsyncAdapter, BlockingAdapter, StepFunction, resolve
+from raftcoord.client.sagas.adapters import (
+    AsyncAdapter,
+    BlockingAdapter,
+    Event,
+    StepFunction,
+    resolve,
+)
 from raftcoord.client.sagas.backoff import Backoff, NoBackoff, next_steps, undoes_in_order
 from raftcoord.client.sagas.messages import Message
 from raftcoord.client.sync.transactions import TrackedTransaction
@@ -39,6 +46,7 @@ from raftcoord.client.transactions import (
 )
 from raftcoord.client.transport.retries import is_transient
 from raftcoord.errors import (
+    Forgotten,
     LimitReached,
     Malformed,
     RaftcoordError,
@@ -58,6 +66,10 @@ MAX_ERROR: Final = 200
 """Characters of an exception that the cluster keeps."""
 Tracked = TrackedTransaction | AsyncTrackedTransaction
 F = TypeVar("F", bound=StepFunction)
+_FORGOTTEN: Final = (
+    "%s of %s has ended after an operator forgot its run: check whether its work has taken effect,"
+    " and whether the repair by hand has allowed for that"
+)
 _log = logging.getLogger("raftcoord.sagas")
 
 
@@ -90,40 +102,60 @@ class SagaStep:
         return function
 
 
+class Definition(NamedTuple):
+    """What a worker needs of a `Saga`.
+
+    Attributes:
+        prefix: start of the keys of the saga's runs, and of the names of their locks.
+        ttl, attempt_timeout: as for `Saga`, in seconds.
+    """
+
+    prefix: str
+    steps: Mapping[str, SagaStep]
+    ttl: float
+    attempt_timeout: float | None
+
+
+class NewRun(NamedTuple):
+    """The arguments with which a run begins, as for `Client.saga`."""
+
+    urls: dict[str, None]
+    timeout: float
+    options: TrackedOptions
+
+
 class SagaWorker:
-    """State of one call of `Saga.run` or `Saga.work`.
+    """State of one call of `Saga.start`, `Saga.run` or `Saga.work`.
 
     Args:
-        prefix: start of the keys of the saga's runs, and of the names of their locks.
         left: by `uid`, the backoff of the runs that earlier calls of `run` have left unfinished.
     """
 
     def __init__(
         self,
         adapter: BlockingAdapter | AsyncAdapter,
-        prefix: str,
-        steps: Mapping[str, SagaStep],
-        ttl: float,
+        definition: Definition,
         left: OrderedDict[str, Backoff],
     ) -> None:
         self.adapter = adapter
-        self._prefix = prefix
-        self._steps = steps
-        self._ttl = ttl
+        self._prefix = definition.prefix
+        self._steps = definition.steps
+        self._ttl = definition.ttl
+        self._attempt_timeout = definition.attempt_timeout
+        self._stop = adapter.new_event()
         self._jobs: dict[int, Any] = {}
         self._left = left
         self._backoffs: dict[int, Backoff] = {}
         self._late_results: dict[tuple[int, str], Any] = {}
 
-    async def run(self, key: str, options: TrackedOptions, timeout: float, wait: float) -> Tracked:
-        """Begin or resume one saga; see `Saga.run`."""
-        adapter, deadline = self.adapter, now() + wait
-        urls = {name: None for name, step in self._steps.items() if not step._retired}
-        options = {**options, "key": self._prefix + key}
-        begin = begin_tracked(
-            adapter.connection, urls, options, "in_order", timeout, any_participants=True
-        )
-        saga = self._attach(await adapter.request(begin))
+    async def start(self, new: NewRun) -> Tracked:
+        """Begin a run, or find it by its key; see `Saga.start`."""
+        return self._attach(await begin_run(self.adapter, new))
+
+    async def run(self, new: NewRun, wait: float) -> Tracked:
+        """Begin or resume one run; see `Saga.run`."""
+        deadline = now() + wait
+        saga = await self.start(new)
         backoff = self._left.pop(saga._view.get("uid", ""), None) or Backoff(self._steps)
         while not has_reached(saga._view, "finished"):
             is_busy = not backoff.remaining(saga._view) and not await self._attempt(saga, backoff)
@@ -151,10 +183,12 @@ class SagaWorker:
 
     # Recovery.
 
-    async def work(self, concurrency: int, *, once: bool) -> None:
+    async def work(self, concurrency: int, *, once: bool, stop: Event | None) -> None:
         """Continue all unfinished sagas; see `Saga.work`."""
+        if stop is not None:
+            self._stop = stop
         try:
-            while True:
+            while not self._stop.is_set():
                 try:
                     await self._start_due(concurrency, once=once)
                 except RaftcoordError as error:
@@ -168,9 +202,9 @@ class SagaWorker:
                         raise
                     _log.warning("cannot list the sagas of %s; retrying: %s", self._prefix, error)
                 if once:
-                    await self._join(keep=0)
-                    return
-                await self.adapter.sleep(POLL)
+                    break
+                await self.adapter.sleep(POLL, self._stop)
+            await self._join(keep=0)
         finally:
             # The caller may close the client next, which would unlock steps that are still running.
             for job in self._jobs.values():
@@ -190,6 +224,8 @@ class SagaWorker:
         for number, backoff in self._backoffs.items():
             if number not in self._jobs and not backoff.remaining(views[number]):
                 await self._join(keep=concurrency - 1)
+                if self._stop.is_set():
+                    return
                 job = self._recover(self._attach(views[number]), backoff)
                 self._jobs[number] = self.adapter.spawn(job)
 
@@ -227,14 +263,17 @@ class SagaWorker:
 
     async def _attempt(self, saga: Tracked, backoff: Backoff) -> bool:
         """Continue a saga until it is finished or must wait. Return False if its lock is held."""
-        lock = self.adapter.client.lock(f"{self._prefix}{saga.id}", ttl=self._ttl)
+        options = LockOptions(ttl=self._ttl)
+        if self._attempt_timeout is not None:  # health reports a function that exceeds it
+            options["meta"] = {"attempt_timeout": self._attempt_timeout}
+        lock = self.adapter.client.lock(f"{self._prefix}{saga.id}", **options)
         grant = await resolve(lock.try_lock())
         if grant is None:
             backoff.found_locked()
             return False
         try:
             await resolve(saga.wait(0))  # the previous holder may have made progress, or failed
-            while saga.decision is None and grant.remaining():
+            while saga.decision is None and grant.remaining() and not self._stop.is_set():
                 is_due = backoff.may_run(saga._view, saga._view["step"])
                 if not (is_due and await self._do(saga, grant, backoff)):
                     break
@@ -266,12 +305,21 @@ class SagaWorker:
             vote, result = "abort", refused[0]
         if vote == "commit" and result is not None:
             self._late_results[saga.id, name] = result  # before the vote, which may raise
-        if vote is not None and await self._vote(saga, name, vote, result):
-            self._late_results.pop((saga.id, name), None)
-        else:
-            await resolve(saga.wait(0))
-        if saga.decision == "abort" and (
-            not grant.remaining() or saga._view["participants"][name]["acked"]
+        try:
+            if vote is not None and await self._vote(saga, name, vote, result):
+                self._late_results.pop((saga.id, name), None)
+            else:
+                await resolve(saga.wait(0))
+        except Forgotten:
+            _log.error(_FORGOTTEN, name, message.key)  # no traceback helps
+            raise
+        if _is_forgotten(saga, name):
+            _log.error(_FORGOTTEN, f"step {name}", message.key)
+        is_undone = saga._view["participants"].get(name, {}).get("acked")
+        if (
+            saga.decision == "abort"
+            and saga._view["participants"]
+            and (is_undone or not grant.remaining())
         ):
             # The lock was lost, so another worker's undo may have preceded this step's effect.
             await self._undo(saga, name, backoff)
@@ -305,6 +353,8 @@ class SagaWorker:
         """Acknowledge the decision for each step, after its undo if the saga is aborted."""
         pending = [name for name, one in saga._view["participants"].items() if not one["acked"]]
         for name in reversed(pending):
+            if saga.decision != "commit" and self._stop.is_set():
+                break
             is_due = grant.remaining() and backoff.may_run(saga._view, name)
             if is_due and (saga.decision == "commit" or await self._undo(saga, name, backoff)):
                 await resolve(saga.acknowledge(name))
@@ -330,9 +380,22 @@ class SagaWorker:
                 f"this process has no step {name!r}; run `work` in a process that has it, and keep"
                 " removed steps with retired=True"
             )
-        if saga.decision is None:
-            return await self.adapter.call(step._do, message, message.expires_in)
-        return await self.adapter.call(step._undo, message, None)
+        function = step._do if saga.decision is None else step._undo
+        limit = self._attempt_timeout
+        if limit is None or (message.expires_in is not None and message.expires_in < limit):
+            return await self.adapter.call(function, message, message.expires_in)
+        subject = f"{'step' if saga.decision is None else 'the undo of step'} {name}"
+        text = f"{subject} of {message.key} has exceeded its attempt_timeout of {limit:g} s"
+        warning = self.adapter.call_later(limit, partial(_log.warning, "%s", text))
+        began = now()
+        try:
+            return await self.adapter.call(function, message, limit)
+        except TimeoutError as error:
+            if error.args or now() - began < limit / 2:  # the function's own
+                raise
+            raise TimeoutError(text) from error
+        finally:
+            warning.cancel()
 
     def _message(self, saga: Tracked, name: str) -> Message:
         view, results, dropped = saga._view, saga.results, saga.dropped_results
@@ -355,6 +418,14 @@ class SagaWorker:
             expires_in=None if saga.decision else view["expires_in"],
             **{field: view.get(field) for field in ("decision", "reason", "key", "ask", "uid")},
         )
+
+
+async def begin_run(adapter: BlockingAdapter | AsyncAdapter, new: NewRun) -> dict[str, Any]:
+    """Begin a run, or find it by its key, even if it began with the steps of another version."""
+    begin = begin_tracked(
+        adapter.connection, new.urls, new.options, "in_order", new.timeout, any_participants=True
+    )
+    return await adapter.request(begin)
 
 
 def _summary(error: Exception) -> str:

@@ -13,6 +13,9 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from raftcoord.client import Client, extensions
+from raftcoord.client.sagas.adapters import BlockingAdapter
+from raftcoord.client.sagas.worker import NewRun, begin_run
+from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.operations.records import ClaimedRow, Records, Sent
 from raftcoord.errors import (
     BodyTooLarge,
@@ -88,8 +91,8 @@ def _submit(client: Client, records: Records, row: ClaimedRow) -> Sent | None:
     try:
         if row.kind == "message":
             row.transaction = client.send(**request, key=row.key).id
-        elif row.kind == "saga":
-            row.transaction = _begin_once(client, records, row.key, request)
+        elif row.kind in ("saga", "run"):
+            row.transaction = _begin_once(client, records, row, request)
         else:
             raise Malformed(f"a newer version has added this {row.kind}: upgrade the recovery")
     except REJECTIONS as error:
@@ -100,7 +103,9 @@ def _submit(client: Client, records: Records, row: ClaimedRow) -> Sent | None:
     return row.key, row.transaction, ", ".join(request["urls"])
 
 
-def _begin_once(client: Client, records: Records, key: str, request: dict[str, Any]) -> int | None:
+def _begin_once(
+    client: Client, records: Records, row: ClaimedRow, request: dict[str, Any]
+) -> int | None:
     """Begin a saga and return its id, or None if its row is gone.
 
     The key prevents a second run only for the saga's retention, so the row records the time of the
@@ -109,7 +114,8 @@ def _begin_once(client: Client, records: Records, key: str, request: dict[str, A
     Raises:
         Malformed: that time is too long ago to tell whether the saga has run.
     """
-    age = records.mark_begun(key)
+    key = request.get("key", row.key)
+    age = records.mark_begun(row.key)
     if age is None:
         return None
     if age > request["retention"] / 2:
@@ -119,10 +125,14 @@ def _begin_once(client: Client, records: Records, key: str, request: dict[str, A
             raise Malformed(_MAY_HAVE_RUN.format(table=records.queue_table))
         return int(found["transactions"][0]["id"])
     try:
-        return client.saga(**request, key=key).id
+        if row.kind == "saga":
+            return client.saga(**request, key=key).id
+        options: Any = {name: request[name] for name in request.keys() - {"urls", "timeout"}}
+        new = NewRun(request["urls"], request["timeout"], options)
+        return int(complete(begin_run(BlockingAdapter(client), new))["id"])
     except RaftcoordError as error:
         if not age and not isinstance(error, OutcomeUnknown):
-            records.unmark_begun(key)
+            records.unmark_begun(row.key)
         raise
 
 

@@ -22,6 +22,7 @@ from raftcoord.client.options import (
     check_known,
     parse_transaction_options,
 )
+from raftcoord.client.sagas.steps import Saga, new_run
 from raftcoord.client.transactions import SAGA_TIMEOUT
 from raftcoord.commands import Ask, TransactionBounds
 from raftcoord.contrib.sql import databases
@@ -37,6 +38,7 @@ KEY_MARK: Final = "raftcoord/outbox/"
 """Part of the key of every row, between the sender's prefix and a UUID."""
 MIN_RETENTION: Final = 600_000
 """Milliseconds for which a saga's key must prevent a second run by a recovery that was delayed."""
+_RETENTION: Final = TransactionBounds.RETENTION / 1000
 
 
 def send(
@@ -102,13 +104,14 @@ async def async_send(
 
 def saga(
     connection: Any,
-    urls: Mapping[str, str | None],
+    urls: Mapping[str, str | None] | Saga,
     *,
     meta: Mapping[str, Any] | None = None,
+    key: str | None = None,
     order: str | None = None,
     prefix: str = "",
     timeout: Duration = SAGA_TIMEOUT,
-    retention: Duration = TransactionBounds.RETENTION / 1000,
+    retention: Duration = _RETENTION,
     **options: Unpack[StepOptions],
 ) -> str:
     """Add a saga to the connection's transaction, and return its key.
@@ -125,47 +128,39 @@ def saga(
     Example:
         db.execute("insert into orders values (42)")
         sql.saga(db, {"stock": stock_url, "payment": payment_url}, meta={"order": 42})
+        sql.saga(db, refund, meta={"order": 41}, key="41")  # a Saga, which a worker runs
 
     Args:
         connection, order, prefix: as for `send`, which also has the same errors.
-        urls, meta: as for `Client.saga`.
+        urls: as for `Client.saga`, or a `Saga`. That has its own prefix, timeout, retention and
+            options, and its steps run in its workers.
+        meta: as for `Client.saga`. For a `Saga`, it is the `data` of `Saga.run`.
+        key: only with a `Saga`: as for `Saga.run`. The returned key is the whole one, such as
+            "steps/refund/41". If the key names a run with other data, the row is `rejected`.
         timeout: as for `Client.saga`. It counts from the time at which the saga begins.
         retention: as for `Client.saga`, but at least 600 seconds.
         **options: see `StepOptions`.
     """
-    row = _saga(
-        _new_key(prefix),
-        urls=urls,
-        meta=meta,
-        order=order,
-        timeout=timeout,
-        retention=retention,
-        options=options,
-    )
+    given = {"timeout": timeout, "retention": retention, **options}
+    row = _saga(urls, meta=meta, key=key, order=order, prefix=prefix, options=given)
     return _add(connection, row, twin="async_saga")
 
 
 async def async_saga(
     connection: Any,
-    urls: Mapping[str, str | None],
+    urls: Mapping[str, str | None] | Saga,
     *,
     meta: Mapping[str, Any] | None = None,
+    key: str | None = None,
     order: str | None = None,
     prefix: str = "",
     timeout: Duration = SAGA_TIMEOUT,
-    retention: Duration = TransactionBounds.RETENTION / 1000,
+    retention: Duration = _RETENTION,
     **options: Unpack[StepOptions],
 ) -> str:
     """Add a saga like `saga`, on a connection as for `async_send`."""
-    row = _saga(
-        _new_key(prefix),
-        urls=urls,
-        meta=meta,
-        order=order,
-        timeout=timeout,
-        retention=retention,
-        options=options,
-    )
+    given = {"timeout": timeout, "retention": retention, **options}
+    row = _saga(urls, meta=meta, key=key, order=order, prefix=prefix, options=given)
     return await _async_add(connection, row, twin="saga")
 
 
@@ -180,7 +175,7 @@ async def _async_add(connection: Any, row: Outgoing, *, twin: str) -> str:
 async def _insert(db: Driver, row: Outgoing) -> str:
     async with db.reporting_loss(owns_transaction=False):
         await db.add(row)
-    return row.key
+    return str(row.request.get("key", row.key))
 
 
 def _message(key: str, urls: Any, meta: Any, order: Any, options: Mapping[str, Any]) -> Outgoing:
@@ -191,23 +186,44 @@ def _message(key: str, urls: Any, meta: Any, order: Any, options: Mapping[str, A
 
 
 def _saga(
-    key: str,
-    urls: Any,
-    meta: Any,
-    order: Any,
-    timeout: Duration,
-    retention: Duration,
-    options: Mapping[str, Any],
+    urls: Any, *, meta: Any, key: str | None, order: Any, prefix: str, options: dict[str, Any]
 ) -> Outgoing:
-    check_known(options, StepOptions)
-    request = _validate(urls, meta, needs_urls=False) | _validate_options(options, "in_order", urls)
-    for field, value, low, high in (
-        ("timeout", timeout, 1, TransactionBounds.ASK_TIMEOUT),
-        ("retention", retention, MIN_RETENTION, TransactionBounds.RETENTION_MAX),
-    ):
-        seconds = arguments.seconds(field, value)
+    if isinstance(urls, Saga):
+        defaults = {"prefix": "", "timeout": SAGA_TIMEOUT, "retention": _RETENTION}
+        for name, value in {"prefix": prefix, **options}.items():
+            if value != defaults.get(name):
+                text = f"a Saga has its own options: pass {name}= to Saga(), if it has that one"
+                raise Malformed(text, field=name, allowed="meta, key and order")
+        return Outgoing(_new_key(""), "run", _run_request(urls, meta, key), _order_name(order))
+    if key is not None:
+        text = "key applies only to a Saga; with URLs, the call returns a new key"
+        raise Malformed(text, field="key", allowed="only with a Saga")
+    return Outgoing(
+        _new_key(prefix), "saga", _saga_request(urls, meta, options), _order_name(order)
+    )
+
+
+def _run_request(saga: Saga, meta: Any, key: str | None) -> dict[str, Any]:
+    new = new_run(saga, None, key)
+    options: dict[str, Any] = {"timeout": new.timeout, "retention": _RETENTION}
+    options |= {name: value for name, value in new.options.items() if value is not None}
+    full_key = fields.name("key", options.pop("key"))
+    return _saga_request(new.urls, meta, options) | {"key": full_key}
+
+
+def _saga_request(urls: Any, meta: Any, options: dict[str, Any]) -> dict[str, Any]:
+    """Check a saga by the server's rules, and return the arguments of `Client.saga`."""
+    limits = {
+        "timeout": (1, TransactionBounds.ASK_TIMEOUT),
+        "retention": (MIN_RETENTION, TransactionBounds.RETENTION_MAX),
+    }
+    others = {name: value for name, value in options.items() if name not in limits}
+    check_known(others, StepOptions)
+    request = _validate(urls, meta, needs_urls=False) | _validate_options(others, "in_order", urls)
+    for field, (low, high) in limits.items():
+        seconds = arguments.seconds(field, options[field])
         request[field] = fields.milliseconds(field, seconds, low, high) / 1000
-    return Outgoing(key, "saga", request, _order_name(order))
+    return request
 
 
 def _order_name(order: Any) -> str | None:

@@ -1,0 +1,43 @@
+"""Treats a worker's run as Django treats a request: its database connections end with it.
+
+Django opens a connection for each thread, and closes it only at the end of a request. A worker
+would otherwise exhaust a pool, and never replace a connection that a database's restart has ended.
+Django is imported only if the program has done so.
+"""
+
+import logging
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from importlib import import_module
+
+_log = logging.getLogger("raftcoord.sagas")
+
+
+def _is_used() -> bool:
+    return "django.db" in sys.modules and import_module("django.conf").settings.configured
+
+
+def close_connections() -> None:
+    """Close this thread's connections, or return them to their pools."""
+    if not _is_used():
+        return
+    for connection in import_module("django.db").connections.all(initialized_only=True):
+        try:
+            connection.close()
+        except Exception:  # noqa: BLE001  # the other connections must still be closed
+            _log.exception("cannot close Django's connection %s", connection.alias)
+
+
+@asynccontextmanager
+async def own_thread() -> AsyncIterator[None]:
+    """Give a task its own thread for Django's queries, as Django's ASGI handler does."""
+    if not _is_used():
+        yield
+        return
+    asgiref = import_module("asgiref.sync")
+    async with asgiref.ThreadSensitiveContext():
+        try:
+            yield
+        finally:
+            await asgiref.sync_to_async(close_connections)()
