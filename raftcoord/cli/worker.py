@@ -22,6 +22,7 @@ from raftcoord.cli.common import CLIENT_NAME, NODES, duration, fail, tls_options
 from raftcoord.client import AsyncClient, Client, Saga
 from raftcoord.client.runtime import threads, waits
 from raftcoord.client.sagas.steps import needs_async_client
+from raftcoord.client.transport import addresses
 from raftcoord.errors import RaftcoordError
 
 STOP_TIMEOUT: Final = 25.0
@@ -63,9 +64,9 @@ def worker(
     Exit status 0 after an orderly stop, and 1 if a step outlasted --stop-timeout.
     """
     # The steps' own clients must reach the same cluster.
-    os.environ["RAFTCOORD_NODES"] = nodes
+    os.environ[addresses.NODES] = nodes
     if ca is not None:
-        os.environ["RAFTCOORD_CA"] = ca
+        os.environ[addresses.CA] = ca
     sagas = _load_all(names)
     # It has no effect if the program has configured logging.
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")

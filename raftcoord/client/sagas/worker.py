@@ -59,6 +59,8 @@ POLL: Final = 1.0
 RETRY_POLL: Final = 5.0
 """Seconds between the reads with which a waiting `run` notices `raftcoord tx retry`. Longer than
 `POLL`, because an outage of a step's service makes all runs wait at once."""
+SLOW_UNDO: Final = 1.0
+"""Seconds after which an undo may have been forgotten meanwhile. Checking that costs a request."""
 MAX_LEFT: Final = 1_024
 """Runs whose backoff a `Saga` keeps after `run` has returned. For older ones, a repeated call knows
 only the recorded attempts."""
@@ -311,7 +313,7 @@ class SagaWorker:
             else:
                 await resolve(saga.wait(0))
         except Forgotten:
-            _log.error(_FORGOTTEN, name, message.key)  # no traceback helps
+            _log.error(_FORGOTTEN, f"step {name}", message.key)
             raise
         if _is_forgotten(saga, name):
             _log.error(_FORGOTTEN, f"step {name}", message.key)
@@ -356,7 +358,16 @@ class SagaWorker:
             if saga.decision != "commit" and self._stop.is_set():
                 break
             is_due = grant.remaining() and backoff.may_run(saga._view, name)
-            if is_due and (saga.decision == "commit" or await self._undo(saga, name, backoff)):
+            began = now()
+            is_applied = is_due and (
+                saga.decision == "commit" or await self._undo(saga, name, backoff)
+            )
+            if now() - began > SLOW_UNDO:
+                await resolve(saga.wait(0))
+                if _is_forgotten(saga, name):  # the operator undoes the other steps too
+                    _log.error(_FORGOTTEN, f"the undo of step {name}", saga._view["key"])
+                    return
+            if is_applied:
                 await resolve(saga.acknowledge(name))
             elif undoes_in_order(saga._view):
                 break
@@ -426,6 +437,12 @@ async def begin_run(adapter: BlockingAdapter | AsyncAdapter, new: NewRun) -> dic
         adapter.connection, new.urls, new.options, "in_order", new.timeout, any_participants=True
     )
     return await adapter.request(begin)
+
+
+def _is_forgotten(saga: Tracked, name: str) -> bool:
+    """Return whether the cluster has stopped waiting for a step that has not acknowledged."""
+    part = saga._view["participants"].get(name)
+    return part is None or (not part["acked"] and has_reached(saga._view, "finished"))
 
 
 def _summary(error: Exception) -> str:

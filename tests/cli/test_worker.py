@@ -1,0 +1,144 @@
+"""`raftcoord worker`, as a process that is deployed and stopped."""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+from raftcoord.client import Saga
+from tests.cluster.harness import wait_for
+from tests.project.runner import ROOT
+
+pytestmark = pytest.mark.slow
+APP = """
+import asyncio, pathlib, sys, time
+from raftcoord.client import Saga
+
+plain, coroutines, empty = Saga("plain"), Saga("coroutines"), Saga("empty")
+
+@plain.step(name="first")
+def block(message):
+    pathlib.Path("plain").touch()
+    while not pathlib.Path("go").exists():
+        time.sleep(0.01)
+    return "django" in sys.modules
+
+@coroutines.step(name="first")
+async def suspend(message):
+    pathlib.Path("coroutines").touch()
+    while not pathlib.Path("go").exists():
+        await asyncio.sleep(0.01)
+
+for saga in plain, coroutines:
+    saga.step(lambda message: None, name="second")
+"""
+
+
+class Worker:
+    def __init__(self, folder, nodes, *arguments):
+        self._log = folder / "log"
+        with self._log.open("w") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, "-P", "-m", "raftcoord", "worker", "--nodes", nodes, *arguments],
+                cwd=folder,
+                env={**os.environ, "PYTHONPATH": str(ROOT)},
+                stderr=log,
+            )
+
+    def log(self):
+        return self._log.read_text()
+
+    def stop(self, number=signal.SIGTERM):
+        self.process.send_signal(number)
+        wait_for(lambda: "stopping" in self.log(), "the worker to stop")
+
+
+@pytest.fixture
+def start(tmp_path, raftcoord_cluster):
+    (tmp_path / "app.py").write_text(APP)
+    with ExitStack() as exits:
+
+        def start(*arguments):
+            worker = Worker(tmp_path, raftcoord_cluster.address, *arguments)
+            exits.callback(worker.process.wait)
+            exits.callback(worker.process.kill)
+            return worker
+
+        yield start
+
+
+@pytest.fixture
+def runs(raftcoord_client):
+    """Provide a started run of each saga."""
+    sagas = Saga("plain"), Saga("coroutines")
+    for saga in sagas:
+        for name in "first", "second":
+            saga.step(print, name=name)
+    return [saga.start(raftcoord_client) for saga in sagas]
+
+
+def await_steps(folder):
+    wait_for(lambda: (folder / "plain").exists() and (folder / "coroutines").exists(), "the steps")
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_lets_the_running_steps_finish(start, runs, tmp_path, raftcoord_client, number):
+    worker = start("app:plain", "app:coroutines")
+    await_steps(tmp_path)
+    worker.stop(number)
+    (tmp_path / "go").touch()
+    assert worker.process.wait(60) == 0, worker.log()
+    states = [raftcoord_client.transaction_state(run.id) for run in runs]
+    assert [state["step"] for state in states] == ["second"] * 2
+    assert states[0]["participants"]["first"]["result"] is False, "Django is not imported"
+    start("app:plain", "app:coroutines", "--concurrency", "1")
+    assert [run.wait(60) for run in runs] == ["commit"] * 2
+
+
+@pytest.mark.usefixtures("runs")
+def test_a_second_signal_or_the_timeout_ends_hanging_steps(start, tmp_path, raftcoord_cluster):
+    worker = start("app:plain", "app:coroutines")
+    await_steps(tmp_path)
+    worker.stop()
+    worker.process.send_signal(signal.SIGINT)
+    assert worker.process.wait(20) == 130
+    (tmp_path / "plain").unlink()
+    raftcoord_cluster.advance(20)
+    worker = start("app:plain", "--stop-timeout", "100ms")
+    await_steps(tmp_path)
+    worker.stop()
+    assert worker.process.wait(20) == 1
+    assert "still running after 0.1 s" in worker.log()
+
+
+@pytest.mark.parametrize(
+    ("name", "cause"),
+    [
+        ("app", "is not MODULE:SAGA"),
+        ("apps:plain", "cannot import apps"),
+        ("app:plane", "its sagas: plain, coroutines, empty"),
+        ("app:time", "is a module, not a Saga"),
+        ("app:empty", "has no steps"),
+    ],
+)
+def test_a_wrong_name_fails_at_once(start, name, cause):
+    worker = start("app:plain", name)
+    assert worker.process.wait(60) == 64
+    assert cause in worker.log()
+    assert "Traceback" not in worker.log()
+
+
+def test_an_outage_does_not_end_the_worker(start, runs, tmp_path, raftcoord_cluster):
+    (tmp_path / "go").touch()
+    (tmp_path / "app.py").write_text(
+        f"{APP}\nfrom raftcoord.client import Client"
+        "\nClient.__init__.__kwdefaults__['retry_timeout'] = 0.1"
+    )
+    raftcoord_cluster.do(lambda server: server.node.faults.extend(["overloaded"] * 9_999))
+    worker = start("app:plain")
+    wait_for(lambda: worker.log().count("cannot list the sagas") > 1, "two failed searches")
+    raftcoord_cluster.do(lambda server: server.node.faults.clear())
+    assert runs[0].wait(60) == "commit"

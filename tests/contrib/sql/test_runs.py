@@ -1,0 +1,87 @@
+"""A `Saga` in the outbox, and Django's connections in its workers."""
+
+import asyncio
+from importlib import import_module
+
+import pytest
+
+from raftcoord.client import AsyncClient, Malformed, Saga
+from raftcoord.contrib import sql
+from tests.client.sagas.helpers import Order
+from tests.contrib.sql.databases import execute, on
+from tests.contrib.sql.programs import MAIL, run
+
+pytestmark = pytest.mark.usefixtures("tables")
+
+
+def test_a_run_begins_only_if_its_row_commits_and_only_once(database, raftcoord_client):
+    client, db = raftcoord_client, database.connect()
+    order = Order(options={"prefix": "shop/", "vote_attempts": 3, "retention": 7_200})
+    sql.saga(db, order, meta={"n": 0}, key="41")
+    db.rollback()
+    keys = {sql.saga(db, order, meta={"n": 1}, key="42") for _ in range(2)}
+    db.commit()
+    assert keys == {"shop/steps/an ä+order/42"}
+    (number,) = {part.transaction for part in sql.recover(client, db)}
+    state = client.transaction_state(number)
+    assert (state["options"], order.calls) == ({"vote_attempts": 3}, "")
+    order.work(client, once=True)
+    assert (order.run(client, {"n": 1}, key="42").id, order.calls) == (number, "xbc")
+
+
+@on("sqlite")
+def test_a_key_finds_the_run_of_other_steps_but_not_of_other_data(database, raftcoord_client):
+    db = database.connect()
+    first = Order("xb").start(raftcoord_client, {"n": 1}, key="42")
+    for meta in {"n": 1}, {"n": 2}:
+        run(database, "async session", lambda session, meta=meta: add(session, meta))
+    found = [(part.outcome, part.transaction) for part in sql.recover(raftcoord_client, db)]
+    assert found == [("sent", first.id), ("rejected", 0)]
+
+
+async def add(session, meta):
+    async with session.transaction():
+        await session.call("saga", Order("xbc"), meta=meta, key="42")
+
+
+@on("sqlite")
+def test_options_that_cannot_apply_are_rejected(database):
+    db = database.connect()
+    for option in {"timeout": 5}, {"prefix": "shop/"}, {"vote_attempts": 2}:
+        with pytest.raises(Malformed, match="a Saga has its own options"):
+            sql.saga(db, Order(), **option)
+    with pytest.raises(Malformed, match="retention"):
+        sql.saga(db, Order(options={"retention": 5}))
+    with pytest.raises(Malformed, match="key applies only to a Saga"):
+        sql.saga(db, MAIL, key="42")
+
+
+@on("postgres")
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_worker_closes_djangos_connection_after_each_run(
+    database, raftcoord_client, raftcoord_cluster, is_async
+):
+    callers = database.connect("django")
+    connections = import_module("django.db").connections
+    saga = Saga("order")
+    used = []
+
+    def query(message):
+        execute(connections[callers.alias], "select 1")
+        used.append(connections[callers.alias].connection)
+
+    async def work():
+        async with AsyncClient(raftcoord_cluster.address) as client:
+            await saga.work(client, once=True)
+
+    saga.step(import_module("asgiref.sync").sync_to_async(query) if is_async else query, name="q")
+    for _ in range(3):
+        saga.start(raftcoord_client)
+    if is_async:
+        asyncio.run(work())
+    else:
+        saga.work(raftcoord_client, once=True)
+    assert [each.closed for each in used] == [True] * 3
+    if not is_async:
+        saga.run(raftcoord_client)
+        assert (used[-1], used[-1].closed) == (callers.connection, False)
