@@ -9,9 +9,11 @@ from contextlib import ExitStack
 import pytest
 
 from raftcoord.client import Saga
+from raftcoord.testing.plugin import raftcoord_client, raftcoord_cluster
 from tests.cluster.harness import wait_for
 from tests.project.runner import ROOT
 
+__all__ = ["raftcoord_client", "raftcoord_cluster"]
 pytestmark = pytest.mark.slow
 APP = """
 import asyncio, pathlib, sys, time
@@ -137,8 +139,8 @@ def test_an_outage_does_not_end_the_worker(start, runs, tmp_path, raftcoord_clus
         f"{APP}\nfrom raftcoord.client import Client"
         "\nClient.__init__.__kwdefaults__['retry_timeout'] = 0.1"
     )
-    raftcoord_cluster.do(lambda server: server.node.faults.extend(["overloaded"] * 9_999))
+    raftcoord_cluster.stop_leading()
     worker = start("app:plain")
     wait_for(lambda: worker.log().count("cannot list the sagas") > 1, "two failed searches")
-    raftcoord_cluster.do(lambda server: server.node.faults.clear())
+    raftcoord_cluster.lead_again()
     assert runs[0].wait(60) == "commit"

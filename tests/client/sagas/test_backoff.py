@@ -99,7 +99,8 @@ def clock(cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch) -> Clock:
         return SimpleNamespace(done=lambda: True, cancelled=lambda: True, cancel=lambda: None)
 
     monkeypatch.setattr(TrackedTransaction, "wait", virtual_wait)
-    monkeypatch.setattr(adapters, "time", SimpleNamespace(sleep=made.pause))
+    stop = SimpleNamespace(wait=made.pause, is_set=lambda: False)
+    monkeypatch.setattr(adapters.BlockingAdapter, "new_event", lambda _: stop)
     monkeypatch.setattr(adapters.BlockingAdapter, "spawn", run_job)
     monkeypatch.setattr(backoff, "jitter", SimpleNamespace(uniform=max))
     for module in (worker, backoff):

@@ -10,8 +10,11 @@ from raftcoord.client import AsyncClient, Malformed, Saga, StepRefused
 from raftcoord.client.extensions import request
 from raftcoord.client.sagas import worker
 from raftcoord.errors import TransactionExists
+from raftcoord.testing.plugin import raftcoord_client, raftcoord_cluster
 from tests.client.sagas.helpers import Order
 from tests.cluster.harness import wait_for
+
+__all__ = ["raftcoord_client", "raftcoord_cluster"]
 
 
 def test_start_records_the_same_run_as_run_and_calls_no_step(raftcoord_client):
