@@ -45,7 +45,8 @@ def test_served_shop_responds_as_the_page_shows(shop: Shop) -> None:
     order = ORDER.replace("8000", port)
     with MemoryCluster() as cluster:
         with shop.start(SERVE.replace("8000", port), RAFTCOORD_NODES=cluster.address):
-            wait_for(lambda: shop.run(order)[0] == 0, "a response of the shop")
+            # On a slow machine, the first responses ask for a retry.
+            wait_for(lambda: '"status"' in shop.run(order)[1], "the outcome of the order")
             assert shop.run(order) == (0, RESPONSE.strip())
 
 

@@ -14,6 +14,7 @@ from database import Order
 from raftcoord.client import OutcomeUnknown, TransactionExists, Unavailable
 
 NAME = r"^[a-z0-9-]{1,40}$"  # valid in a lock's name and in every database
+WAIT = 5  # seconds for which a request waits for its order's outcome
 RETRY = "the outcome is not known yet; repeat the request with the same id"
 CONFLICT = "this id belongs to a different order; choose a new id"
 
@@ -28,10 +29,10 @@ class NewOrder(BaseModel):
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     async with open_checkout(os.environ["DATABASE_URL"]) as checkout, asyncio.TaskGroup() as tasks:
         app.state.checkout = checkout
-        # The worker finishes the orders of dead processes, and those that outlast their request.
-        worker = tasks.create_task(checkout.saga.work(checkout.client))
+        stop = asyncio.Event()
+        tasks.create_task(checkout.saga.work(checkout.client, stop=stop))
         yield
-        worker.cancel()
+        stop.set()  # the task group waits for the running steps; other copies continue the orders
 
 
 app = FastAPI(lifespan=lifespan)
@@ -43,7 +44,9 @@ async def place_order(order_id: UUID, new: NewOrder) -> dict[str, str]:
     checkout: Checkout = app.state.checkout
     meta = {"id": str(order_id), **new.model_dump()}
     try:
-        run = await checkout.saga.run(checkout.client, meta, key=str(order_id), wait=5)
+        # The workers run the steps, so a slow step cannot delay the response beyond WAIT.
+        run = await checkout.saga.start(checkout.client, meta, key=str(order_id))
+        await run.wait(WAIT, until="finished")
     except TransactionExists as error:
         raise HTTPException(409, CONFLICT) from error
     except (Unavailable, OutcomeUnknown) as error:

@@ -1,23 +1,27 @@
 """Tests on an in-memory cluster and the database in TEST_DATABASE_URL."""
 
+import asyncio
 from collections.abc import AsyncIterator
-from contextlib import nullcontext
+from contextlib import asynccontextmanager, nullcontext, suppress
 from decimal import Decimal
-from typing import cast
+from typing import NamedTuple, cast
 from unittest.mock import patch
 from uuid import UUID, uuid4
 
 import httpx
 import pytest
 from msgspec.structs import replace
+from sqlalchemy.ext.asyncio import AsyncSession
 
 from checkout import Checkout
-from database import BALANCES, PIECES, TEST_URL, Account, Part, reset
+from database import BALANCES, PIECES, TEST_URL, Account, Part, open_engine, reset
 from main import app, lifespan
 from raftcoord.client import GuardFailed, Message
 from raftcoord.testing import MemoryCluster
 
 pytestmark = pytest.mark.anyio
+PATIENCE = 60  # seconds after which a waiting test fails
+BODY = {"account": "rich", "part": "bolt", "pieces": 2}
 PAID = {"status": "paid", "total": "20.20"}
 ONE_ORDER = (2, Decimal("20.20"))
 NOTHING = (0, Decimal(0))
@@ -28,15 +32,23 @@ def anyio_backend() -> str:
     return "asyncio"
 
 
-@pytest.fixture
-async def web(
-    raftcoord_cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
-) -> AsyncIterator[httpx.AsyncClient]:
+@pytest.fixture(autouse=True)
+async def environment(raftcoord_cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RAFTCOORD_NODES", raftcoord_cluster.address)
     monkeypatch.setenv("DATABASE_URL", TEST_URL)
     await reset(TEST_URL)
+
+
+@asynccontextmanager
+async def serve() -> AsyncIterator[httpx.AsyncClient]:
     web = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop")
     async with lifespan(app), web:
+        yield web
+
+
+@pytest.fixture
+async def web() -> AsyncIterator[httpx.AsyncClient]:
+    async with serve() as web:
         yield web
 
 
@@ -45,14 +57,40 @@ def checkout(web: httpx.AsyncClient) -> Checkout:
     return cast(Checkout, app.state.checkout)
 
 
+class SlowStep(NamedTuple):
+    started: asyncio.Event
+    resume: asyncio.Event
+
+
+@pytest.fixture
+def slow_charge(monkeypatch: pytest.MonkeyPatch) -> SlowStep:
+    """Make `charge` wait until the test resumes it, in a shop that is served afterwards."""
+    slow = SlowStep(started=asyncio.Event(), resume=asyncio.Event())
+    original = Checkout.charge
+
+    async def charge(checkout: Checkout, message: Message) -> None:
+        slow.started.set()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PATIENCE):  # `wait_for` can swallow a cancellation
+                await slow.resume.wait()
+        await original(checkout, message)
+
+    monkeypatch.setattr(Checkout, "charge", charge)
+    return slow
+
+
 async def order(web: httpx.AsyncClient, order_id: UUID, **changes: object) -> httpx.Response:
-    body = {"account": "rich", "part": "bolt", "pieces": 2} | changes
-    return await web.put(f"/orders/{order_id}", json=body)
+    """Place an order, and repeat the request until its outcome is known."""
+    async with asyncio.timeout(PATIENCE):
+        while True:
+            response = await web.put(f"/orders/{order_id}", json=BODY | changes)
+            if response.status_code != 503:
+                return response
 
 
 def new_message(step: str) -> Message:
     """Return the request for one step of a new order."""
-    meta = {"id": str(uuid4()), "account": "rich", "part": "bolt", "pieces": 2}
+    meta = {"id": str(uuid4()), **BODY}
     return Message(
         cluster="test", transaction=1, uid=str(uuid4()), participant=step, decision=None, meta=meta
     )
@@ -60,7 +98,7 @@ def new_message(step: str) -> Message:
 
 async def taken() -> tuple[int, Decimal]:
     """Return the pieces that have left the stock, and the money that has left the accounts."""
-    async with app.state.checkout.sessions() as db:
+    async with open_engine(TEST_URL) as engine, AsyncSession(engine) as db:
         pieces = PIECES - (await db.get_one(Part, "bolt")).pieces
         left = sum([(await db.get_one(Account, name)).balance for name in BALANCES])
     return pieces, Decimal(sum(BALANCES.values()) - left)
@@ -120,9 +158,26 @@ async def test_stale_holder_cannot_change_the_stock(checkout: Checkout) -> None:
     assert await taken() == (2, Decimal(0))
 
 
-async def test_worker_finishes_an_order_that_its_request_has_left(checkout: Checkout) -> None:
-    with patch("raftcoord.contrib.sql.async_fence", side_effect=ConnectionError):
-        run = await checkout.saga.run(checkout.client, new_message("record").meta, wait=0)
-        assert not run.finished
-    assert await run.wait(30, until="finished") == "commit"
+async def test_worker_retries_a_failed_step(web: httpx.AsyncClient) -> None:
+    with patch("raftcoord.contrib.sql.async_fence", side_effect=[ConnectionError, None]):
+        assert (await order(web, uuid4())).json() == PAID
+    assert await taken() == ONE_ORDER
+
+
+async def test_request_does_not_wait_for_a_slow_step(slow_charge: SlowStep) -> None:
+    order_id = uuid4()
+    async with serve() as web:
+        with patch("main.WAIT", 0.1):
+            assert (await web.put(f"/orders/{order_id}", json=BODY)).status_code == 503
+        slow_charge.resume.set()
+        assert (await order(web, order_id)).json() == PAID
+    assert await taken() == ONE_ORDER
+
+
+async def test_shutdown_lets_a_running_step_finish(slow_charge: SlowStep) -> None:
+    async with serve() as web:
+        with patch("main.WAIT", 0):
+            await web.put(f"/orders/{uuid4()}", json=BODY)
+        await asyncio.wait_for(slow_charge.started.wait(), PATIENCE)
+        slow_charge.resume.set()  # the step resumes only after the shutdown has begun
     assert await taken() == ONE_ORDER
