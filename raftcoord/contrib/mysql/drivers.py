@@ -87,11 +87,12 @@ class Connector(_Blocking):
 class PooledConnector(Connector):
     """A connection from mysql-connector's pool."""
 
-    async def disconnect(self, *, is_lost: bool = False) -> None:
-        # An ORM only returns the connection to the pool, whose reset would strand a prepared part.
-        if self.orm.is_present and not self._is_disconnected:
+    async def _close(self) -> None:
+        # An ORM returns the connection to the pool, which loses its place if it is closed.
+        if self.orm.is_present:
             self._replace_session()
-        await super().disconnect(is_lost=is_lost)
+        else:
+            await super()._close()
 
     async def abandon(self) -> None:
         await super().abandon()

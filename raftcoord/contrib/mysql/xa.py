@@ -78,20 +78,30 @@ class XaParts(Parts):
         return False
 
     async def locate(self) -> Location:
+        db = self._db
         while True:
-            with self._db.explaining():
-                async with self._db.keeping_level():
-                    rows = await self._db.run("select id from raftcoord_database")
-            if rows:
-                return Location(f"{self._db.settings.database}/{rows[0][0][:8]}", None)
-            await self._flush()
+            try:
+                with db.explaining():
+                    async with db.keeping_level():
+                        rows = await db.run("select id from raftcoord_database")
+                    if rows:
+                        return Location(f"{db.settings.database}/{rows[0][0][:8]}", None)
+                    async with db.keeping_level():
+                        await self._count_flush()
+            except Exception as error:
+                # At the level SERIALIZABLE, MariaDB rejects a read that meets another's `_flush`.
+                if code_of(error) != codes.RECORD_CHANGED:
+                    raise
 
     async def _flush(self) -> None:
-        """Make all visible commits durable, by a later one. It also gives the database its id."""
+        """Make all visible commits durable, by a later one."""
+        async with self._db.writing():
+            await self._count_flush()
+
+    async def _count_flush(self) -> None:
+        """Change the database's row. The first call gives the database its id."""
         row = "raftcoord_database (one, id, flushes) values (1, %s, 0)"
-        with self._db.explaining():
-            async with self._db.keeping_level():
-                await self._db.upsert(row, "one", "flushes = flushes + 1", str(uuid.uuid4()))
+        await self._db.upsert(row, "one", "flushes = flushes + 1", str(uuid.uuid4()))
 
     async def is_own(self, here: Location, part: Location) -> bool:
         return part.database == here.database

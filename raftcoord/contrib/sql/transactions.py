@@ -105,7 +105,7 @@ async def async_transaction(
     A cancellation before the vote rolls everything back. After the vote, the transaction may
     commit: `Begun.decision` tells. Either way, the call first ends the parts, and then raises the
     cancellation. If that takes more than 5 seconds, it closes the connections that it is waiting
-    for, and leaves their parts to `recover`.
+    for, and leaves their parts to `recover`. It does so at once if its event loop shuts down.
 
     Example:
         async with sql.async_transaction(client, {"orders-db": orders, "stock-db": stock}):

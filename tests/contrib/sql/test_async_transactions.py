@@ -301,9 +301,11 @@ def test_cancellation_at_every_await(bank, variant, other, mode, raftcoord_clust
 
 
 async def expect_closed_or_clean(db):
-    """Check a driver's own connection, which no pool of SQLAlchemy replaces."""
+    """Check a session, or a driver's own connection, which no pool of SQLAlchemy replaces."""
     connection = db.connection
-    if hasattr(connection, "pgconn") and not connection.closed:
+    if hasattr(connection, "sync_session"):
+        assert not connection.in_nested_transaction()
+    elif hasattr(connection, "pgconn") and not connection.closed:
         assert (connection.info.transaction_status.name, connection.autocommit) == ("IDLE", False)
         await connection.commit()  # it raises in a two-phase transaction
     elif hasattr(connection, "get_autocommit") and _is_open(connection):

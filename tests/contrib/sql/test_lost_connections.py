@@ -11,6 +11,7 @@ from traceback import format_exception
 
 import pytest
 from msgspec.structs import replace
+from sqlalchemy.exc import OperationalError
 
 from raftcoord.contrib import sql
 from raftcoord.contrib.mysql import handover
@@ -22,7 +23,7 @@ from tests.contrib.sql.banks import WITHDRAWAL, PreparedPart
 from tests.contrib.sql.cutting import Cutter
 from tests.contrib.sql.databases import execute, is_async, on, through
 from tests.contrib.sql.pools import Pool, serve, transaction
-from tests.contrib.sql.programs import DO, MAIL, count_rows, effects, insert
+from tests.contrib.sql.programs import DO, MAIL, atomic, count_rows, effects, insert
 
 pytestmark = pytest.mark.usefixtures("tables")
 
@@ -260,13 +261,14 @@ def test_djangos_health_check_precedes_the_first_statement(database, cutter, raf
 
 
 @on("postgres", "mariadb")
-def test_djangos_commit_hook_gets_a_new_connection(database, cutter, raftcoord_client, monkeypatch):
-    django = cutter.database.connect("django")
+def test_djangos_commit_hooks_get_a_new_connection(bank, cutter, monkeypatch):
+    east = cutter.database.connect("django")
+    west = bank.other.connect("django")
     lose_at_the_vote(monkeypatch, cutter)
-    with sql.transaction(raftcoord_client, {"east": django}) as done:
-        hook = lambda: execute(django, insert("hook"))  # noqa: E731
-        import_module("django.db.transaction").on_commit(hook, django.alias)
-    assert (done.left, effects(database)) == (["east"], ["hook"])
+    with sql.transaction(bank.client, {"east": east, "west": west}) as done:
+        east.on_commit(lambda: execute(east, insert("east")))
+        west.on_commit(lambda: execute(east, insert("west")))
+    assert (done.left, effects(bank.database)) == (["east"], ["east", "west"])
 
 
 def lose_at_the_vote(monkeypatch, cutter):
@@ -299,15 +301,43 @@ def test_a_long_lived_session_goes_on_without_a_rollback(bank, variant, cutter, 
 
 @on("postgres", "mariadb")
 def test_later_work_that_is_lost_fails_the_sessions_commit(database, cutter, raftcoord_client):
-    for add in (lambda: execute(session, insert("later"))), (lambda: sql.send(session, MAIL)):
+    for add, error in (
+        (lambda: execute(session, insert("later")), OperationalError),
+        (lambda: sql.send(session, MAIL), OutcomeUnknown),
+    ):
         with cutter.database.connect("session") as session:
             with sql.transaction(raftcoord_client, {"east": session}):
                 execute(session, insert("done"))
             add()
             cutter.cut_all()
-            with pytest.raises(Exception, match=r"(?i)connection|server"):
+            with pytest.raises(error):
                 session.commit()
     assert (effects(database), count_rows(database, "outbox")) == (["done"] * 2, 0)
+
+
+@through("postgres session", "mariadb session")
+def test_a_second_block_on_a_session_cannot_roll_back_and_commit_alone(bank, variant):
+    db = bank.database.connect(variant)
+    with sql.transaction(bank.client, {"east": db}):
+        pass
+    with pytest.raises(Exception, match=r"two-phase|XAER_RMFAIL"):
+        with sql.transaction(bank.client, {"east": db}):
+            db.rollback()
+            execute(db, insert("alone"))
+            db.commit()
+    assert effects(bank.database) == []
+
+
+@on("postgres", "mariadb")
+def test_djangos_atomic_fails_although_the_loss_was_caught(database, cutter):
+    django = cutter.database.connect("django")
+    with pytest.raises(import_module("django.db").Error), atomic(django):
+        execute(django, insert("lost"))
+        cutter.cut_all()
+        with suppress(Exception):
+            sql.send(django, MAIL)
+    execute(django, insert("next"))
+    assert effects(database) == ["next"]
 
 
 @through("postgres asyncpg session", "postgres psycopg_async", "mariadb asyncmy session")

@@ -213,3 +213,18 @@ def test_django_on_sqlite_keeps_its_mode_around_a_step(database: Database) -> No
         db.on_commit(lambda: execute(db, insert("hook")))
     execute(db, insert("later"))
     assert effects(database) == ["hook", "later"]
+
+
+@on(*SERVERS)
+def test_a_second_transaction_on_a_session_loses_no_update(
+    database: Database, engine: Engine, raftcoord_client: Client
+) -> None:
+    with Session(engine) as session:
+        with sql.transaction(raftcoord_client, {"bank": session}):
+            first, second = session.get_one(Account, 1), session.get_one(Account, 2)
+            first.balance -= 1
+        database.do("update accounts set balance = balance + 50 where id = 1")
+        second.balance = 7
+        with sql.transaction(raftcoord_client, {"bank": session}):
+            session.get_one(Account, 1).balance -= 1
+    assert (accounts(database), first.balance) == ([(1, 148), (2, 7)], 148)

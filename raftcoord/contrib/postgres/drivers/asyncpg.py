@@ -51,7 +51,9 @@ class Asyncpg(AsyncPostgres, Preparing):
         return self._is_closed() or not isinstance(error, Exception)
 
     def names(self) -> tuple[str, str]:
-        return self.connection.get_settings().session_authorization, "its database"
+        is_closed = self._is_closed()  # it then has no settings
+        role = "its role" if is_closed else self.connection.get_settings().session_authorization
+        return role, "its database"
 
     async def run(self, query: LiteralString, *values: object) -> Rows:
         if values:

@@ -153,10 +153,9 @@ class Driver(ABC):
         if self._is_disconnected:
             return
         self._is_disconnected = True
-        # An ORM would wait for the response to an interrupted statement before it closes.
-        if self.is_async or not self.orm.is_present:
-            with suppress(Exception):
-                await self._close()
+        # An ORM may only return it to a pool, or first wait for an interrupted statement.
+        with suppress(Exception):
+            await self._close()
         if self.orm.is_present:
             discarding = self.orm.discard(is_lost=is_lost)
             await (uninterrupted(discarding) if self.is_async else discarding)

@@ -15,13 +15,13 @@ class Django(Orm):
     """One of Django's `connections`. Creating it connects, as Django's own queries do.
 
     Attributes:
-        connection: the driver's connection.
+        connection: the driver's connection, or a pool's proxy of it.
     """
 
     is_present = True
     remedy_for_transaction = (
         "call this outside atomic(). With ATOMIC_REQUESTS, the view needs @non_atomic_requests for"
-        " each database"
+        " each database, and a test TransactionTestCase or the fixture transactional_db"
     )
 
     def __init__(self, wrapper: Any) -> None:
@@ -29,14 +29,25 @@ class Django(Orm):
         wrapper.ensure_connection()
         self.wrapper = wrapper
         self.connection = wrapper.connection
+        self._is_discarded = False
+        self._due_hooks: list[Any] = []
 
     async def discard(self, *, is_lost: bool) -> None:
-        if self.wrapper.connection is not self.connection:  # `atomic` has replaced it already
+        self._is_discarded = True
+        self._close_if_discarded()
+
+    def _close_if_discarded(self) -> None:
+        wrapper = self.wrapper
+        if not self._is_discarded or wrapper.connection is not self.connection:
+            return  # `atomic` may have replaced it already
+        if wrapper.in_atomic_block:
+            # After close(), `atomic` would end in silence. This way its commit fails.
+            wrapper.errors_occurred = True
             return
-        hooks = self.wrapper.run_on_commit
+        hooks = wrapper.run_on_commit
         with suppress(Exception):
-            self.wrapper.close()
-        self.wrapper.run_on_commit = hooks  # they are due if the cluster has decided to commit
+            wrapper.close()
+        wrapper.run_on_commit = hooks  # they are due if the cluster has decided to commit
 
     async def abort_savepoint(self, run: Callable[[str], Awaitable[object]]) -> bool:
         if self.wrapper.in_atomic_block:
@@ -93,7 +104,16 @@ class Django(Orm):
             wrapper.in_atomic_block = was_in_atomic_block
             if wrapper.closed_in_transaction and not was_in_atomic_block:
                 wrapper.connection = None
+            self._close_if_discarded()
         if autocommit:
-            wrapper.run_and_clear_commit_hooks()
+            # Another database's hook may make this one connect again, which would drop them.
+            self._due_hooks = wrapper.run_on_commit
+            wrapper.run_on_commit = []
         else:
             wrapper.run_commit_hooks_on_set_autocommit_on = True
+
+    def run_commit_hooks(self) -> None:
+        """Run the hooks of a committed `two_phase`."""
+        if self._due_hooks:
+            self.wrapper.run_on_commit = self._due_hooks
+            self.wrapper.run_and_clear_commit_hooks()

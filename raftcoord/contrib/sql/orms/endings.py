@@ -14,7 +14,6 @@ from collections.abc import Callable
 from typing import Any
 from weakref import WeakSet
 
-from raftcoord.client import Misused
 from raftcoord.contrib.sql.orms import alchemy_private, begin_hooks
 from raftcoord.errors import OutcomeUnknown
 
@@ -37,13 +36,14 @@ def protect(wrapper: Any, *, has_committed: bool) -> None:
         is_unused = begin_hooks.is_due(wrapper)
         try:
             on_connection()
-        except Misused:  # from `forbid_ending`, in a later block
-            raise
         except Exception as error:  # SQLAlchemy does not wrap every error of mysql-connector
+            # After further work, the error is about that work, such as a later block's refusal.
+            if not is_unused:
+                raise
             if verb == "rollback":
                 wrapper.invalidate()  # the end of the connection rolls back too
                 return
-            if not (has_committed and is_unused):
+            if not has_committed:
                 raise
             # Not a success: the user may have written through the driver's own connection since.
             text = (

@@ -11,12 +11,17 @@ from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, s
 from functools import partial
 from importlib import import_module
 from typing import Any, Self
+from weakref import WeakSet
 
 from raftcoord.client import Misused
 from raftcoord.contrib.sql.blocking import awaitable, scope
+from raftcoord.contrib.sql.cancellation import uninterrupted
 from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.contrib.sql.orms import alchemy, alchemy_private, begin_hooks, endings
 from raftcoord.contrib.sql.orms.django import Django
+
+_had_block: WeakSet[Any] = WeakSet()
+"""The sessions' transactions in which a two-phase transaction has run."""
 
 
 class Sessions:
@@ -48,14 +53,18 @@ class Sessions:
             await self._call(partial(begin_hooks.run_before_transaction, wrapper))
 
     @scope
-    async def block(self) -> AsyncIterator[None]:
+    async def block(self, *, is_two_phase: bool = False) -> AsyncIterator[None]:
         """Flush the sessions at the end of the block, or discard their changes if it raises."""
         try:
+            if is_two_phase:
+                await self._call(self._expire_stale)
             await self._call(self._begin)
             yield
             await self._call(self._flush)
         except BaseException:
-            await self._call(self._roll_back)
+            work = self._call(self._roll_back)
+            # Each interrupted rollback would cost a session its connection.
+            await (uninterrupted(work) if is_two_phase and self._is_async else work)
             raise
 
     async def _call(self, method: Callable[[], None]) -> None:
@@ -66,6 +75,22 @@ class Sessions:
 
     def _find(self) -> list[Any]:
         return [each for each in alchemy_private.all_sessions() if _uses(each, self._drivers)]
+
+    def _expire_stale(self) -> None:
+        """Expire the objects of an earlier block, as its commit would, or an update could be lost.
+
+        Not at the end of that block: programs read those objects afterwards, even once detached.
+        """
+        for session in self._find():
+            if session.get_transaction() in _had_block and session.expire_on_commit:
+                changed = session.dirty | session.deleted
+                for each in list(session.identity_map.values()):
+                    if each not in changed:
+                        # With names, it does not cascade to objects that have changes.
+                        mapper = import_module("sqlalchemy").inspect(each).mapper
+                        session.expire(each, mapper.attrs.keys())
+            if session.in_transaction():
+                _had_block.add(session.get_transaction())
 
     def _begin(self) -> None:
         for session in self._find():
@@ -96,11 +121,11 @@ class Sessions:
             self._savepoints.pop().close()
 
     def _roll_back(self) -> None:
-        while self._savepoints:
-            # It fails if the connection is lost, and must not hide the block's own exception.
-            with suppress(import_module("sqlalchemy.exc").SQLAlchemyError):
-                self._savepoints.pop().rollback()
-        self._discard()
+        with ExitStack() as steps:  # a cancellation must not leave a later savepoint open
+            steps.callback(self._discard)
+            for savepoint in self._savepoints:
+                steps.callback(_roll_back_quietly, savepoint)
+            self._savepoints.clear()
 
     def _discard(self) -> None:
         """Drop the sessions' changes and the commit hooks of the block, without any I/O."""
@@ -115,6 +140,12 @@ class Sessions:
                 for hook in list(hooks):
                     if hook not in self._hooks_before.get(session, ()):
                         hooks.remove(hook)
+
+
+def _roll_back_quietly(savepoint: Any) -> None:
+    # It fails if the connection is lost, and must not hide the block's own exception.
+    with suppress(import_module("sqlalchemy.exc").SQLAlchemyError):
+        savepoint.rollback()
 
 
 def _wrappers_of(databases: Collection[Driver]) -> list[Any]:
@@ -173,7 +204,7 @@ def two_phase(databases: Collection[Driver]) -> Iterator[AbstractAsyncContextMan
                 guards.enter_context(db.around_part())
             for db, django in of_django:
                 guards.enter_context(django.atomic(db))
-            async with sessions.block():
+            async with sessions.block(is_two_phase=True):
                 yield
 
     has_committed = False
@@ -183,6 +214,8 @@ def two_phase(databases: Collection[Driver]) -> Iterator[AbstractAsyncContextMan
                 stack.enter_context(django.two_phase())
             yield block()
             has_committed = True
+        for _, django in reversed(of_django):
+            django.run_commit_hooks()
     finally:
         for wrapper in _wrappers_of(databases):
             endings.protect(wrapper, has_committed=has_committed)

@@ -50,7 +50,7 @@ def unwrap(connection: Any, remedy: str, *, begins: bool) -> tuple[Any, Orm]:
         raise Malformed(text, field="databases", allowed=allowed)
     if is_django(connection):
         django = Django(connection)
-        return django.connection, django
+        return getattr(django.connection, "driver_connection", django.connection), django
     if begins and (is_session(connection) or _is_alchemy(connection)):
         _connect(connection)
     if is_session(connection):

@@ -29,9 +29,9 @@ class Begun:
 
     Attributes:
         id: id assigned by the cluster.
-        left: participants that could not commit right after the decision. `recover` commits them;
-            until then, reads in those databases return the old rows. The connection to such a
-            database is closed now if it was lost, and always on MySQL.
+        left: participants that did not confirm the commit after the decision. `recover` commits
+            them; until then, reads in those databases may return the old rows. The connection to
+            such a database is closed now if it was lost, and always on MySQL.
         decision: `"commit"` or `"abort"` once the block has ended, or None if that is unknown. It
             also tells the outcome after a cancellation, or an error of a commit hook.
     """
@@ -131,7 +131,7 @@ async def apply_decision(
         # No error may reach the caller, who would take it for a rollback. A cancellation arrives
         # here only to end the wait for one database; see `uninterrupted`.
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001
-            text = "%s did not %s and is left to recovery: %s"
+            text = "%s did not confirm the %s, and is left to recovery: %s"
             each.log.warning(text, each.gid, done.decision, str(error) or type(error).__name__)
             done.left.append(name)
         else:
