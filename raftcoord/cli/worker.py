@@ -67,10 +67,12 @@ def worker(
     os.environ[addresses.NODES] = nodes
     if ca is not None:
         os.environ[addresses.CA] = ca
+    stop = _Stop(stop_timeout)
+    stop.take_signals()  # a container's first process would ignore SIGTERM during the imports
     sagas = _load_all(names)
+    stop.take_signals()  # an import may have replaced the handlers
     # It has no effect if the program has configured logging.
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
-    stop = _Stop(stop_timeout)
     try:
         warn(f"the worker runs {', '.join(dict.fromkeys(names))}")
         _work(sagas, concurrency, stop, nodes=nodes, ca=ca)
@@ -117,7 +119,7 @@ def _importing(subject: str, load: Callable[[], Any]) -> Any:
 
 
 class _Stop:
-    """The request to stop, by a signal or after an error. Creating it takes over the signals.
+    """The request to stop, by a signal or after an error.
 
     Attributes:
         requested: set by `request`.
@@ -127,6 +129,8 @@ class _Stop:
         self.requested = waits.new_event()
         self._timeout = timeout
         self._has_signal = False
+
+    def take_signals(self) -> None:
         for number in signal.SIGTERM, signal.SIGINT:
             signal.signal(number, self._on_signal)
 
