@@ -26,6 +26,7 @@ from raftcoord.cli.common import (
     warn,
     with_client,
 )
+from raftcoord.cli.databases.backlog import backlog
 from raftcoord.cli.databases.recover import recover
 from raftcoord.cli.prefixes import narrow, readable_entries, readable_prefixes
 from raftcoord.client import Client
@@ -69,6 +70,7 @@ def tx() -> None:
     """Inspect and resolve transactions, including sagas."""
 
 
+tx.add_command(backlog)
 tx.add_command(recover)
 
 

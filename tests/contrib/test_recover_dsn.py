@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from psycopg.conninfo import conninfo_to_dict
 
 from raftcoord.cli import main as cli
-from raftcoord.cli.databases.recover import database_of
+from raftcoord.cli.databases.dsn import database_of
 from tests.certificates import CertificateFolder
 
 

@@ -1,8 +1,9 @@
-"""`raftcoord tx recover`, and its connections to the user's databases.
+"""`raftcoord tx recover` and `tx backlog`, and their connections to the user's databases.
 
-- `recover`: the command.
+- `recover`, `backlog`: the commands.
+- `dsn`: chooses the database by `--dsn`.
 - `urls`: splits the value of `--dsn`.
-- `base`: what the command needs of a database.
+- `base`: what the commands need of a database.
 - `postgres`, `mysql`, `sqlite`: one database each. Only these import a driver.
 
 No message may show a password. Drivers never print the password that they were given, but they do

@@ -1,4 +1,4 @@
-"""What `tx recover` needs of a database."""
+"""What the commands need of a database."""
 
 from __future__ import annotations
 
@@ -29,6 +29,11 @@ class Database(ABC):
     def describe(self, error: Exception) -> str:
         """Return the text of an error."""
         return str(error)
+
+    def one_line(self, error: Exception) -> str:
+        """Return the text of the driver's error, or of any other, in one line."""
+        text = self.describe(error) if isinstance(error, self.error) else str(error)
+        return " ".join(text.split())
 
 
 class CannotConnect(Exception):

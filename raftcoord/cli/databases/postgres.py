@@ -19,7 +19,7 @@ TIMEOUTS = {
     "keepalives_interval": 5,
     "tcp_user_timeout": 30_000,
 }
-"""libpq defaults for --follow. Without them, TCP takes up to two hours to detect a dead host."""
+"""Defaults for libpq. Without them, TCP takes up to two hours to detect a dead host."""
 _ADVICE: Final = (
     f"Use postgresql://user:password@host:port/database ({urls.ENCODING_ADVICE}), or libpq's"
     " form: host=db password='with spaces'"
@@ -33,13 +33,13 @@ class Postgres(Database):
 
     Args:
         dsn: a URL, or libpq's `keyword=value` settings.
-        follow: whether the connection is kept for long.
+        detect_dead_host: whether `TIMEOUTS` apply.
     """
 
     error = psycopg.Error
 
-    def __init__(self, dsn: str, *, follow: bool) -> None:
-        self._defaults = TIMEOUTS if follow else {}
+    def __init__(self, dsn: str, *, detect_dead_host: bool) -> None:
+        self._defaults = TIMEOUTS if detect_dead_host else {}
         self._dsn = dsn
         self._is_ambiguous = False
         scheme, rest = urls.split_scheme(dsn)

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-import re
 import sys
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING
 
 import click
 
 from raftcoord.cli.common import AS_JSON, duration, getter, show, warn, with_client
-from raftcoord.cli.databases import urls
-from raftcoord.cli.databases.base import CannotConnect, Database, invalid
+from raftcoord.cli.databases.base import CannotConnect, Database
+from raftcoord.cli.databases.dsn import (
+    DSN,
+    NO_DATABASE,
+    database_of,
+    exit_with,
+    reject_extra_arguments,
+)
 from raftcoord.client import Client
 from raftcoord.errors import RaftcoordError
 
@@ -20,34 +25,14 @@ if TYPE_CHECKING:
     from raftcoord.contrib.sql import Part
 
 NEEDS_HELP = 1
-NO_DATABASE = 69
-NO_PACKAGE = 64
 FOLLOW_EVERY = 5.0
 RECONNECT = 1.0
 POLL = 0.1
 """Seconds between reads of the outbox. A sender that executes NOTIFY cannot be prepared."""
-SCHEMES = "postgresql://, mysql://, mariadb://, sqlite:///, or a libpq connection string"
-_WITHOUT_SLASHES = re.compile(r"\s*(postgres|mysql|mariadb|sqlite)[\w+]*:", re.IGNORECASE)
-
-
-def _exit(message: str, status: int) -> NoReturn:
-    warn(message)
-    sys.exit(status)
-
-
-def _reject_extra_arguments(context: click.Context) -> None:
-    """Raise a usage error like click's, which would quote the `password=` of an unquoted --dsn."""
-    if context.args:
-        raise click.UsageError("Got unexpected extra arguments. Put --dsn in quotes.", context)
 
 
 @click.command(context_settings={"allow_extra_args": True})
-@click.option(
-    "--dsn",
-    required=True,
-    help="Database URL (postgresql://, mysql://, mariadb://, sqlite:///) or libpq connection"
-    " string.",
-)
+@DSN
 @click.option("--every", type=duration(low=0.1), help="Repeat with this pause between runs.")
 @click.option(
     "--follow",
@@ -69,8 +54,8 @@ def recover(
 
     Exit status 1 if a part or a message needs an operator.
     """
-    _reject_extra_arguments(click.get_current_context())
-    database = database_of(dsn, follow=follow)
+    reject_extra_arguments()
+    database = database_of(dsn, detect_dead_host=follow)
     from raftcoord.contrib import sql
 
     pause = RECONNECT if follow else every
@@ -84,45 +69,13 @@ def recover(
         except (database.error, CannotConnect, RaftcoordError) as error:
             if pause is None and isinstance(error, RaftcoordError):
                 raise
-            text = database.describe(error) if isinstance(error, database.error) else str(error)
-            message = " ".join(text.split())
+            message = database.one_line(error)
             if pause is None:
-                _exit(f"recovery failed: {message}", NO_DATABASE)
+                exit_with(f"recovery failed: {message}", NO_DATABASE)
             warn(message)
         if pause is None:
             sys.exit(NEEDS_HELP if any(part.needs_help for part in found) else 0)
         time.sleep(pause)
-
-
-def database_of(dsn: str, *, follow: bool = False) -> Database:
-    """Return the database that `--dsn` names, and import only its driver. Raises Malformed."""
-    try:
-        dsn.encode()
-    except UnicodeEncodeError:  # `with_client` would quote the value
-        raise invalid("is not valid UTF-8", "UTF-8") from None
-    scheme, rest = urls.split_scheme(dsn)
-    match scheme:
-        case None if found := _WITHOUT_SLASHES.match(dsn):
-            raise invalid(f"needs // after {found[0].strip()}", SCHEMES)
-        case None | "postgresql" | "postgres":
-            try:
-                from raftcoord.cli.databases.postgres import Postgres
-            except ImportError:
-                _exit("this needs psycopg: pip install 'psycopg[binary]'", NO_PACKAGE)
-            return Postgres(dsn, follow=follow)
-        case "mysql" | "mariadb":
-            try:
-                from raftcoord.cli.databases.mysql import MySQL
-            except ImportError:
-                _exit("this needs PyMySQL: pip install 'PyMySQL[rsa]'", NO_PACKAGE)
-            return MySQL(rest)
-        case "sqlite":
-            try:
-                from raftcoord.cli.databases.sqlite import SQLite
-            except ImportError:
-                _exit("this needs a Python that was built with the module sqlite3", NO_PACKAGE)
-            return SQLite(rest)
-    _exit(f"--dsn has the unknown scheme {scheme}; allowed: {SCHEMES}", NO_DATABASE)
 
 
 def _runs(

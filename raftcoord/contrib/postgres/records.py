@@ -19,7 +19,15 @@ from raftcoord.contrib.postgres.parts import PostgresParts
 from raftcoord.contrib.postgres.schema import DURABLE
 from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.operations.parts import Parts
-from raftcoord.contrib.sql.operations.records import CLAIM, MAX_BEHIND, ClaimedRow, Records, Sent
+from raftcoord.contrib.sql.operations.records import (
+    CLAIM,
+    MAX_BEHIND,
+    ClaimedRow,
+    Group,
+    Records,
+    Sent,
+    state_of_row,
+)
 
 _IS_BEHIND: Final = """exists (
     select from raftcoord.queue other
@@ -52,6 +60,15 @@ _DELETE: Final = "delete from raftcoord.queue where key = %s"
 _WAKE_NEXT: Final = """
 update raftcoord.queue set due = at
 where key = (select key from raftcoord.queue where name = %s order by place limit 1)
+"""
+_STATES: Final = {
+    "outbox": "case when error is null then 'ready' else 'rejected' end",
+    "queue": state_of_row("raftcoord.queue", "transaction"),
+}
+"""For each table of the outbox, the SQL for the state of a row."""
+_GROUPS: Final = """
+select {state}, count(*), date_part('epoch', now() - min(at)), date_part('epoch', now() - min(due))
+from raftcoord.{table} group by 1
 """
 _OLD_STEPS: Final = "from raftcoord.steps where cluster = %s and at < now() - %s::interval"
 _EXPIRE_STEPS: Final = f"""
@@ -121,6 +138,16 @@ class PostgresRecords(Records):
 
     def rejections(self) -> dict[str, str]:
         return relay.rejections(self._connection)
+
+    def groups(self) -> list[Group]:
+        if self._db.in_transaction():
+            raise self._db.busy()
+        return [
+            Group(*row)
+            for table, state in _STATES.items()
+            if relay.now_if_used(self._connection, table) is not None
+            for row in run_alone(self._connection, _GROUPS.format(state=state, table=table))
+        ]
 
     def has_steps(self) -> bool:
         return has_table(self._connection, "steps")

@@ -14,8 +14,8 @@ transactions of a former lock holder.
 This package has the course of each function, and no SQL of any one database. The packages
 `postgres`, `mysql` and `sqlite` beside it supply the operations.
 
-- `transactions`, `participants`, `steps`, `outbox`, `fences`, `recovery`, `tables`: the public
-  functions.
+- `transactions`, `participants`, `steps`, `outbox`, `backlog`, `fences`, `recovery`, `tables`: the
+  public functions.
 - `two_phase`: the course of a transaction.
 - `databases`: chooses the database and the driver by the connection.
 - `operations`: what a database must supply.
@@ -28,6 +28,7 @@ This package has the course of each function, and no SQL of any one database. Th
 - `cancellation`: lets a commit or a rollback end before its task is cancelled.
 """
 
+from raftcoord.contrib.sql.backlog import Backlog, backlog
 from raftcoord.contrib.sql.fences import async_fence, fence
 from raftcoord.contrib.sql.operations.parts import Damaged
 from raftcoord.contrib.sql.outbox import async_saga, async_send, saga, send
@@ -39,6 +40,7 @@ from raftcoord.contrib.sql.tables import async_setup, setup, setup_statements
 from raftcoord.contrib.sql.transactions import Begun, async_transaction, branch, transaction
 
 __all__ = [
+    "Backlog",
     "Begun",
     "Damaged",
     "Part",
@@ -51,6 +53,7 @@ __all__ = [
     "async_setup",
     "async_step",
     "async_transaction",
+    "backlog",
     "branch",
     "fence",
     "participant",

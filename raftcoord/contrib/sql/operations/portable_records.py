@@ -26,7 +26,14 @@ from raftcoord.contrib.sql.operations import records
 from raftcoord.contrib.sql.operations.driver import Rows
 from raftcoord.contrib.sql.operations.parts import Parts
 from raftcoord.contrib.sql.operations.portable import Portable
-from raftcoord.contrib.sql.operations.records import CLAIM, MAX_BEHIND, ClaimedRow, Records
+from raftcoord.contrib.sql.operations.records import (
+    CLAIM,
+    MAX_BEHIND,
+    ClaimedRow,
+    Group,
+    Records,
+    state_of_row,
+)
 
 ORDER_RETENTION: Final = timedelta(hours=1)
 """Time for which the row of an unused order stays. Senders that wait for a row which is deleted
@@ -168,6 +175,22 @@ class PortableRecords(Records):
     def rejections(self) -> dict[str, str]:
         query = "select id, error from raftcoord_outbox where error is not null"
         return dict(self._read(f"{query} order by at limit %s", records.BATCH))
+
+    def groups(self) -> list[Group]:
+        complete(self._db.check_for_recovery())
+        now = self._db.now
+        query = (
+            f"select {state_of_row('raftcoord_outbox', 'transaction_id')}, count(*),"
+            f" {now} - min(at), {now} - min(due) from raftcoord_outbox group by 1"
+        )
+        # Not `_read`, which would advise to grant a monitor the right to write.
+        try:
+            with entered(self._db.alone(writes=False)):
+                return [Group(*row) for row in self._run(query)]
+        except Exception as error:
+            if not self._db.is_missing_table(error):
+                raise
+            return []
 
     def has_steps(self) -> bool:
         return bool(self._read("select 1 from raftcoord_steps limit 1"))

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import ClassVar, Final
+from typing import ClassVar, Final, Literal, LiteralString, NamedTuple
 
 from raftcoord.client import Client
 from raftcoord.contrib.sql.operations.parts import Parts
@@ -44,6 +44,32 @@ class ClaimedRow:
     has_next: bool
     is_done: bool = False
     pause: float = 0.0
+
+
+class Group(NamedTuple):
+    """The rows of one table of the outbox that have the same state.
+
+    Attributes:
+        state: `running` if the cluster has the row, `behind` if another of its order precedes it.
+        age: seconds since the oldest was added.
+        overdue: seconds since the first became due; negative if none is due.
+    """
+
+    state: Literal["ready", "running", "behind", "rejected"]
+    rows: int
+    age: float
+    overdue: float
+
+
+def state_of_row(table: LiteralString, transaction: LiteralString) -> LiteralString:
+    """Return the SQL for `Group.state`, given the name of the column with the transaction's id."""
+    return f"""case
+        when error is not null then 'rejected'
+        when {transaction} is not null then 'running'
+        when name is not null and exists (
+            select 1 from {table} other
+            where other.name = {table}.name and other.place < {table}.place) then 'behind'
+        else 'ready' end"""
 
 
 class Records(ABC):
@@ -101,6 +127,10 @@ class Records(ABC):
     @abstractmethod
     def rejections(self) -> dict[str, str]:
         """Return the reasons for the oldest `BATCH` rejected rows of each table, by key."""
+
+    @abstractmethod
+    def groups(self) -> list[Group]:
+        """Count the outbox's rows by their state, with no other right than SELECT."""
 
     @abstractmethod
     def has_steps(self) -> bool:
