@@ -15,6 +15,7 @@ from typing import Any
 import click
 from rich.cells import cell_len
 
+from raftcoord.cli import saga_runs
 from raftcoord.cli.common import (
     AS_JSON,
     echo_json,
@@ -27,6 +28,7 @@ from raftcoord.cli.common import (
     with_client,
 )
 from raftcoord.cli.databases.recover import recover
+from raftcoord.cli.durations import short_duration
 from raftcoord.cli.prefixes import narrow, readable_entries, readable_prefixes
 from raftcoord.client import Client
 from raftcoord.client.extensions import each_page, request, request_in_background, run_in_background
@@ -173,7 +175,7 @@ def _summary(record: Record) -> dict[str, object]:
         "key": record.get("key"),
         "state": _state(record),
         "step": f"{step} +{len(others)}" if others else step,
-        "age": _duration(record.get("age")),
+        "age": short_duration(record.get("age")),
         "began": time_of_day(record.get("age")),
         "tries": retries.get("attempts"),
         "next": _next_attempt(retries),
@@ -200,10 +202,14 @@ def _last_failure(record: Record, part: Record) -> str | None:
 @tx.command("show")
 @_with_transaction
 def show_transaction(client: Client, record: Record, as_json: bool) -> None:
-    """Show a transaction, and each participant's vote, result and latest attempts."""
+    """Show a transaction, and each participant's vote, result and latest attempts.
+
+    For the run of a `Saga`, `worker` is the process that executes it, and for how long it has.
+    """
     if as_json:
         show(record, as_json, {})
         return
+    locks, is_unfinished = saga_runs.lock_names(record), _state(record) in _UNFINISHED
     _print_fields(
         id=record["id"],
         key=record.get("key"),
@@ -212,12 +218,13 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
         failed_guard=_json(record, "guard"),
         ask=record.get("ask"),
         step=record.get("step"),
-        age=_duration(record.get("age")),
+        age=short_duration(record.get("age")),
         began=time_of_day(record.get("age"), full=True),
-        time_left=_duration(record.get("expires_in")),
+        time_left=short_duration(record.get("expires_in")),
         options=_json(record, "options"),
         meta=_json(record, "meta"),
         details=record.get("shrunk") and "deleted to save memory; only the above is left",
+        worker=saga_runs.describe_worker(client, locks, is_unfinished=is_unfinished),
     )
     for name, part in record["participants"].items():
         acked = "acknowledged" if part["acked"] else "not acknowledged"
@@ -243,7 +250,7 @@ def _attempt(attempt: Record) -> str:
     text = f": {attempt['text']}" if attempt["text"] else ""
     outcome = "failed" if attempt["failed"] else "in progress" if attempt["ongoing"] else "done"
     ago = attempt["ago"]
-    return f"{time_of_day(ago)}, {_duration(ago)} ago: {what} {outcome}{status}{text}"
+    return f"{time_of_day(ago)}, {short_duration(ago)} ago: {what} {outcome}{status}{text}"
 
 
 @tx.command()
@@ -344,29 +351,39 @@ def rollback(client: Client, record: Record, as_json: bool) -> None:
 
 @tx.command()
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--force", is_flag=True, help="Give up even while a process runs a step or an undo.")
 @_with_transaction
-def forget(client: Client, record: Record, yes: bool, as_json: bool) -> None:
+def forget(client: Client, record: Record, yes: bool, force: bool, as_json: bool) -> None:
     """Give up on a committed, undoing or lost transaction, or shrink a finished one.
 
     If you give up, its participants get no more requests, so you must finish their parts. Shrinking
     frees the memory of its details. Neither can be undone.
+
+    A running step of a `Saga` could take effect after you have undone it by hand. The command
+    therefore waits up to 5 s until no process has the run, and otherwise changes nothing.
     """
     number, state = record["id"], _state(record)
     if state == "open":
         raise TransactionOpen(f"transaction {number} is open; run `raftcoord tx rollback` first")
     if state != "lost" and not record["participants"]:
         raise _nothing_to_do(record, "has no details left")
-    names = ", ".join(name for name, part in record["participants"].items() if not part["acked"])
-    consequence = _FORGETTING.get(state, _SHRINKING).format(names=names)
+    consequence = _FORGETTING.get(state, _SHRINKING).format(names=_unacknowledged(record))
     pending = [name for name, part in record["participants"].items() if part.get("callback")]
     if state == "aborted" and pending:  # it began below feature level 3
         consequence += " " + _FORGETTING["undoing"].format(names=", ".join(pending))
     click.echo(click.wrap_text(printable(consequence)), err=True)
+    locks = saga_runs.lock_names(record) if state in _UNFINISHED else []
+    saga_runs.warn_if_unknown(client, locks)
+    if force:
+        saga_runs.warn_if_held(client, locks)
     if not yes:
         if not sys.stdin.isatty():
             raise Malformed("nothing was changed: pass --yes to confirm without a terminal")
         click.confirm(f"Forget transaction {number}?", abort=True, err=True)
-    response = _post(client, number, "forget")
+    if locks and not force:
+        response = _forget_run(client, record, locks)
+    else:
+        response = _post(client, number, "forget")
     if state not in _FORGETTING and not get(client, f"{_PATH}/{number}").get("shrunk"):
         raise _nothing_to_do(record, "is unchanged: shrinking needs feature level 4")
     if as_json:
@@ -375,6 +392,22 @@ def forget(client: Client, record: Record, yes: bool, as_json: bool) -> None:
         click.echo(f"Gave up on transaction {number}.")
     else:
         click.echo(f"Shrank transaction {number}: its details are deleted.")
+
+
+def _forget_run(client: Client, record: Record, locks: list[str]) -> Any:
+    """Forget the run of a `Saga`, unless a process has it or has advanced it since `record`."""
+    number = record["id"]
+    with saga_runs.without_worker(client, locks):
+        if _unacknowledged(get(client, f"{_PATH}/{number}")) != _unacknowledged(record):
+            raise StateError(
+                f"nothing was changed: a worker has advanced transaction {number} meanwhile; see"
+                f" `raftcoord tx show {number}`, and check that nothing was also done by hand"
+            )
+        return _post(client, number, "forget")
+
+
+def _unacknowledged(record: Record) -> str:
+    return ", ".join(name for name, part in record["participants"].items() if not part["acked"])
 
 
 @tx.command("resolve")
@@ -428,18 +461,7 @@ def _awaited(record: Record) -> list[str]:
 def _next_attempt(retries: Record) -> str | None:
     if not _has_turn(retries):
         return None
-    return _duration(retries["next_in"]) if retries["next_in"] >= 1 else "now"
-
-
-def _duration(seconds: float | None) -> str | None:
-    """Format a duration with its two largest units, such as `2d3h`."""
-    if seconds is None:
-        return None
-    for large, small, units in ((86_400, 3_600, "dh"), (3_600, 60, "hm"), (60, 1, "ms")):
-        whole, rest = divmod(int(seconds), large)
-        if whole:
-            return f"{whole}{units[0]}{rest // small}{units[1]}"
-    return f"{int(seconds)}s"
+    return short_duration(retries["next_in"]) if retries["next_in"] >= 1 else "now"
 
 
 def _json(record: Record, field: str) -> str | None:

@@ -1,0 +1,21 @@
+"""The names by which nodes and commands recognize the run of a `Saga`.
+
+A run has the key `{prefix}steps/{saga}/{key}`. The process that executes it holds the lock
+`{prefix}steps/{saga}/{transaction id}`. `console/pages/runs.js` has the same rules.
+"""
+
+import re
+from typing import Final
+
+MARKER: Final = "steps/"
+FORGETTING: Final = {"purpose": "forget"}
+"""The `meta` with which an operator holds a run's lock. Such a holder is no worker."""
+_SAGA: Final = re.compile(f"(?=({MARKER}[^/]+/))")
+
+
+def saga_prefixes(key: str) -> list[str]:
+    """Return each start of a key that can be `{prefix}steps/{saga}/`.
+
+    There are several only if the prefix or the caller's key contains `steps/` too.
+    """
+    return [key[: match.end(1)] for match in _SAGA.finditer(key)]
