@@ -139,6 +139,22 @@ groups:
           summary: "A step, an undo or a callback has kept failing for 5 minutes."
           what_to_do: "`raftcoord tx ls` shows the participant and its error. Repair it; `raftcoord tx retry` skips the backoff."
 
+      - alert: RaftcoordSagaStepOverdue
+        expr: max by (job) (raftcoord_saga_steps_overdue and raftcoord_ready == 1) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "A step or an undo of a saga has run for longer than health.max_step_age or its attempt_timeout."
+          what_to_do: "`raftcoord cluster show` names the run and its process. Repair what the step waits for, or stop that process. Undo nothing by hand while it runs."
+
+      - alert: RaftcoordSagaRunUnattended
+        expr: max by (job) (raftcoord_saga_runs_unattended and raftcoord_ready == 1) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "No worker has taken a due run of a saga for health.max_step_age."
+          what_to_do: "`raftcoord cluster show` names the saga. Start `raftcoord worker` for it, or check the log of its workers."
+
       - alert: RaftcoordTransactionsStuck
         expr: max by (job) (raftcoord_transaction_age_seconds{state="committed"}) > 1800
         labels: {severity: ticket}

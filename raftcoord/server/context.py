@@ -72,7 +72,7 @@ class AppContext:
         expiries: returns the expiries of the certificates that this node depends on.
         health: ages at which problems are reported.
         dtm: defaults for dtm transactions.
-        surveyor: finds the owed handoffs and the failing callbacks.
+        surveyor: finds the owed handoffs, the failing callbacks and the stalled runs of sagas.
         capacity: estimates how long the memory budget lasts.
         require_reached: `Restarts.require_reached`; None for an in-memory node.
         starts: decides which requests start.

@@ -257,6 +257,13 @@ class HealthConfig:
         1_800,
         high=31_536_000,
     )
+    max_step_age: float = _key(
+        "seconds",
+        "report a Saga's step or undo that runs, or is due and waits for a worker, for longer than"
+        " this; 0 disables it",
+        300,
+        high=31_536_000,
+    )
 
 
 def _keys(section: str, kind: Any) -> Iterator[Key]:

@@ -149,6 +149,8 @@ export default {
   "problem.handoff-overdue": "哈希环 {ring} 的成员 {member}（会话 {session}）已有 {seconds} 未完成交接，它交出的键无人负责：请修复或停止其进程；若某个分区的任务没有停止，该进程的日志会指出是哪个分区；务必在进程停止后再结束其会话",
   "problem.more-handoffs-overdue": "还有 {count} 个哈希环成员交接超时",
   "problem.callbacks-fail": "{count} 个事务的步骤或回调持续失败；最早的是事务 {transaction}，参与者为 {participant}（{error}）：请修复该参与者；`raftcoord tx ls` 可查看全部错误",
+  "problem.step-overdue": "{count} 个步骤或补偿运行时间过长；最久的是事务 {transaction}（{saga}）的 {step}，已在 {process} 中运行 {seconds}：请修复它所等待的服务，或停止该进程，由其他工作进程重试；如果确实需要这么久，请调高 health.max_step_age 或该 Saga 的 attempt_timeout",
+  "problem.run-unattended": "{count} 个待执行的 Saga 没有工作进程接手；事务 {transaction}（{saga}）已在 {step} 等待 {seconds}：请为该 Saga 启动 `raftcoord worker`，或检查它的工作进程；如果工作进程只是定时运行，请调高 health.max_step_age",
   "problem.transaction-stays-open": "事务 {transaction} 已持续 {seconds} 未决：`raftcoord tx ls --state {state}` 可查看它和其他事务在等待什么",
   "problem.transaction-stays-committed": "事务 {transaction} 已提交 {seconds}，仍未得到确认：`raftcoord tx ls --state {state}` 可查看它和其他事务在等待什么",
   "problem.transaction-stays-undoing": "事务 {transaction} 已补偿 {seconds}，仍未得到确认：`raftcoord tx ls --state {state}` 可查看它和其他事务在等待什么",

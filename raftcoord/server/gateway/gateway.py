@@ -22,8 +22,10 @@ from raftcoord.server.gateway.keepalives import Keepalives
 from raftcoord.server.gateway.outcomes import CommandResult, OnDone, resolve_future
 from raftcoord.server.gateway.pending_commands import PendingCommands
 from raftcoord.server.gateway.read_batcher import ReadBatcher, Reader
+from raftcoord.server.gateway.saga_runs import TRANSACTION_CHANGES, SagaRuns
 from raftcoord.server.gateway.waiters import Acquire, AcquireWait, LockWaiters
 from raftcoord.server.gateway.watches import Watches
+from raftcoord.server.saga_names import MARKER
 
 _log = logging.getLogger("raftcoord.gateway")
 
@@ -39,6 +41,8 @@ AGES_SCANNED = 100
 """Transactions examined per state, oldest first; a stuck one is among them."""
 AGES_SLACK = 1_000
 """Timestamps kept in addition to those of unfinished transactions."""
+
+_LOCK_CHANGES = ("lock.released", "lock.granted")
 
 _T = TypeVar("_T")
 
@@ -127,6 +131,7 @@ class Gateway:
         self.watches = Watches(self.machine, self._max_watches, self._now)
         self.ages = TransactionAges(self.machine, self.loop.time, self.clock_lag)
         self.handoff_ages = HandoffAges(self.machine, self.loop.time)
+        self.saga_runs = SagaRuns(self.machine, self.clock_lag)
         self._keepalives = Keepalives(self.submissions, SUBMIT_TIMEOUT)
         self.submissions.before_batch = self._keepalives.send
         self.first_level = FirstLevel(self.machine)
@@ -312,9 +317,12 @@ class Gateway:
             self.first_level.state_changed()
         self.reads.reached(revision)
         self.watches.applied(revision, applied)
-        ignored = ("lock.released",) if self.acquires else ("lock.released", "lock.granted")
+        ignored = ("lock.released",) if self.acquires else _LOCK_CHANGES
         for number, event in enumerate(applied.events):
-            if (kind := event.kind) in ignored:
+            kind = event.kind
+            if kind in TRANSACTION_CHANGES or (kind in _LOCK_CHANGES and MARKER in event.key):
+                self.saga_runs.note(event)
+            if kind in ignored:
                 continue
             if kind in ("lock.granted", "lock.all-granted"):
                 self.acquires.event(event.data.requests, event.data.reply, applied, number)
@@ -341,6 +349,7 @@ class Gateway:
             self.acquires.resync(self._node.applied)
             self.decisions.wake_all()
             self.handoff_ages.snapshot_installed()
+            self.saga_runs.snapshot_installed()
             self.reads.reached(self._node.applied)
             self.watches.snapshot_installed(self._node.applied)
 

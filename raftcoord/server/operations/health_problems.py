@@ -125,6 +125,17 @@ PROBLEMS: Final = {
         " at participant {participant} ({error}): repair the participant; `raftcoord tx ls` shows"
         " all errors"
     ),
+    "step-overdue": (
+        "steps or undos that have been running for too long: {count}; the longest is {step} of"
+        " transaction {transaction} ({saga}), for {seconds} in {process}: repair what it waits for,"
+        " or stop that process so that another worker repeats it; if it needs so long, raise"
+        " health.max_step_age or the saga's attempt_timeout"
+    ),
+    "run-unattended": (
+        "due runs of sagas that no worker takes: {count}; transaction {transaction} ({saga}) has"
+        " waited at {step} for {seconds}: start `raftcoord worker` for that saga, or check its"
+        " workers; if they run only at intervals, raise health.max_step_age"
+    ),
     "transaction-stays-open": "transaction {transaction} has been open " + _WAITS,
     "transaction-stays-committed": (
         "transaction {transaction} has been committed and unacknowledged " + _WAITS

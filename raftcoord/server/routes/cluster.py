@@ -44,7 +44,7 @@ class _Transfer(Fields):
 
 async def get_cluster(context: AppContext, request: Request) -> Response:
     """Get the leader, members and problems of the cluster, as this node sees them."""
-    backlog = await context.surveyor.survey(context.gateway, context.health.max_handoff_age)
+    backlog = await context.surveyor.survey(context.gateway, context.health)
     status = context.status()
     view: schemas.Cluster = {
         "cluster": status.cluster,

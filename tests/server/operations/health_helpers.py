@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from raftcoord.commands import RecordBackup, TransactionBounds
+from raftcoord.commands import AcquireLock, BeginTransaction, RecordBackup, TransactionBounds
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway import handoff_ages
 from raftcoord.server.gateway.gateway import TransactionAges
@@ -13,7 +13,7 @@ from raftcoord.server.operations.health.backlog import LISTED_HANDOFFS
 from tests.server.harness import Harness, served
 from tests.server.operations.helpers import samples, value
 from tests.server.operations.members_helpers import member, status
-from tests.server.operations.stuck_sagas import apply, stuck_sagas
+from tests.server.operations.stuck_sagas import DAY, apply, stuck_sagas
 
 
 class Clock:
@@ -69,6 +69,12 @@ async def every_state_problem() -> list[str]:
         configure(server, health=HealthConfig(max_backup_age=1), status=lambda: degraded)
         found = await problems(server)
         apply(server, RecordBackup(0))
+        found += await problems(server)
+    async with served() as server:
+        for key in ("steps/order/hangs", "steps/order/waits"):
+            apply(server, BeginTransaction(("a",), DAY, decide="auto", key=key, ask="in_order"))
+        apply(server, AcquireLock("steps/order/1", "worker", ttl=DAY))
+        server.node.advance(600_000)
         found += await problems(server)
     async with served(level=3) as server:  # where transactions have a fixed limit
         with pytest.MonkeyPatch.context() as patch:

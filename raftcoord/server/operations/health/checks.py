@@ -26,6 +26,7 @@ from raftcoord.server.operations.health.capacity import (
     large_shares,
     shortages,
 )
+from raftcoord.server.operations.health.sagas import StalledRuns
 from raftcoord.server.operations.health.shares import HIDDEN, full_shares, may_name
 from raftcoord.server.operations.health_problems import HealthProblem
 from raftcoord.server.operations.leader.members import members_of
@@ -71,6 +72,7 @@ def problems_of(
         *_handoff_problems(backlog.handoffs, may_read),
         *_credential_problems(context, may_read),
         *_callback_problems(backlog.failures, may_read),
+        *_saga_problems(backlog.runs, may_read),
         *_transaction_problems(context),
         *memory_problems(context, caller),
         *_share_problems(context, status.id, caller),
@@ -262,6 +264,21 @@ def _callback_problems(failures: Failures, may_read: MayRead) -> Iterator[Health
             transaction=str(number),
             participant=participant,
             error=error,
+        )
+
+
+def _saga_problems(runs: StalledRuns, may_read: MayRead) -> Iterator[HealthProblem]:
+    for code, stalled in (("step-overdue", runs.overdue), ("run-unattended", runs.unattended)):
+        if (run := stalled.longest) is None:
+            continue
+        names = {"saga": run.saga, "step": run.step}
+        if not may_read("transactions", run.saga):
+            names = dict.fromkeys(names, HIDDEN)
+        if stalled is runs.overdue:
+            names["process"] = run.process if may_read("locks", run.saga) else HIDDEN
+        number = str(run.transaction)
+        yield HealthProblem(
+            code, count=stalled.count, transaction=number, seconds=run.seconds, **names
         )
 
 

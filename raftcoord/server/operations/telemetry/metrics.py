@@ -1,7 +1,7 @@
 """Prometheus metrics.
 
 This module keeps no state. Each scrape reads values that the node's components maintain anyway.
-Only the owed handoffs and the failing callbacks are counted by a scan; see `backlog`.
+Only owed handoffs, failing callbacks and stalled runs are counted by a scan; see `backlog`.
 """
 
 import time
@@ -42,6 +42,7 @@ from raftcoord.server.operations.health.checks import (
     tolerated_failures,
     voters_of,
 )
+from raftcoord.server.operations.health.sagas import StalledRuns
 from raftcoord.server.operations.health_problems import PROBLEMS, HealthProblem
 from raftcoord.server.operations.leader.members import members_of
 from raftcoord.server.operations.output.stderr import log_writer
@@ -82,7 +83,7 @@ class MetricSources(HealthSources, Protocol):
 
 async def render(context: MetricSources) -> bytes:
     """Return all metrics in the Prometheus text format."""
-    backlog = await context.surveyor.survey(context.gateway, context.health.max_handoff_age)
+    backlog = await context.surveyor.survey(context.gateway, context.health)
     metrics = [*_NodeCollector(context, backlog).collect(), *_PROCESS.collect()]
     return await context.pacer.run(_as_text(metrics))
 
@@ -133,6 +134,7 @@ class _NodeCollector(Collector):
         yield from _memory(self._context)
         yield from _transactions(self._context)
         yield from _callbacks(self._context, self._backlog.failures)
+        yield from _sagas(self._backlog.runs)
         yield from _handoffs(self._backlog.handoffs)
         yield from _maintenance(self._context)
         yield from _logs(self._context)
@@ -358,6 +360,20 @@ def _callbacks(context: MetricSources, failures: Failures) -> Iterator[Metric]:
         for labels in ((phase, outcome) for outcome in outcomes):
             attempts.add_metric(labels, context.callback_attempts.get(labels, 0))
     yield attempts
+
+
+def _sagas(runs: StalledRuns) -> Iterator[Metric]:
+    yield _gauge(
+        "saga_steps_overdue",
+        "Steps and undos of a `Saga` that have run for longer than `health.max_step_age` or their"
+        " `attempt_timeout`",
+        runs.overdue.count,
+    )
+    yield _gauge(
+        "saga_runs_unattended",
+        "Due runs of a `Saga` that no worker has taken for `health.max_step_age`",
+        runs.unattended.count,
+    )
 
 
 def _handoffs(handoffs: Handoffs) -> Iterator[Metric]:

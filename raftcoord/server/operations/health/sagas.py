@@ -1,0 +1,124 @@
+"""Survey of the `Saga` runs that stand still: a function runs for long, or no worker takes the run.
+
+A due run is not unattended while it waits behind other runs of its saga. That is so if a worker has
+taken a waiting run within the threshold, or still advances one that has been due for longer.
+"""
+
+import asyncio
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from raftcoord.machine.locks.events import SIMPLE_OWNER
+from raftcoord.machine.locks.grants import Grant
+from raftcoord.machine.transactions.table import LISTED
+from raftcoord.server.gateway.gateway import Gateway
+
+RUNS_PER_BATCH: Final = 500
+"""Transactions examined per iteration of the event loop."""
+
+
+class StalledRun(NamedTuple):
+    """A run that has stood at `step` for `seconds`.
+
+    Attributes:
+        saga: the start of its key and of its lock's name, such as `steps/order/`.
+        process: the owner of its lock; empty if it has none.
+    """
+
+    seconds: float
+    transaction: int
+    saga: str
+    step: str
+    process: str = ""
+
+
+@dataclass(slots=True)
+class Stalled:
+    """The number of runs that stand still for one reason, and the one that has done so longest."""
+
+    count: int = 0
+    longest: StalledRun | None = None
+
+    def add(self, run: StalledRun, count: int = 1) -> None:
+        """Add `count` runs, of which `run` has stood still longest."""
+        self.count += count
+        if self.longest is None or run.seconds > self.longest.seconds:
+            self.longest = run
+
+
+class StalledRuns(NamedTuple):
+    """Result of one survey.
+
+    Attributes:
+        overdue: runs whose step or undo has been running for too long.
+        unattended: due runs that no worker takes.
+    """
+
+    overdue: Stalled
+    unattended: Stalled
+
+
+async def stalled_runs(gateway: Gateway, max_age: float) -> StalledRuns:
+    """Scan the unfinished transactions. With `max_age` 0, only an `attempt_timeout` applies."""
+    survey, transactions = _Survey(gateway, max_age), gateway.machine.transactions
+    numbers = [number for state in LISTED for number in transactions.stored.lists[state].rows]
+    for start in range(0, len(numbers), RUNS_PER_BATCH):
+        if start:
+            await asyncio.sleep(0)
+        for number in numbers[start : start + RUNS_PER_BATCH]:
+            survey.examine(number)
+    return survey.result()
+
+
+class _Survey:
+    """State of one scan."""
+
+    def __init__(self, gateway: Gateway, max_age: float) -> None:
+        self._machine = gateway.machine
+        self._runs = gateway.saga_runs
+        self._now = gateway.machine.clock + gateway.clock_lag()
+        self._max_age = max_age
+        self._overdue = Stalled()
+        self._waiting: dict[tuple[str, ...], Stalled] = {}
+        self._busy: set[str] = set()
+
+    def examine(self, number: int) -> None:
+        """Count a transaction if it is a run that stands still."""
+        record = self._machine.transactions.table.get(number)
+        if record is None or not (prefixes := self._runs.prefixes(number, record)):
+            return
+        grant = self._runs.grant(number, prefixes)
+        if grant is None:
+            due, step = self._runs.due(number, record)
+            if 0 < self._max_age < (age := self._age(due)):
+                waiting = self._waiting.setdefault(tuple(prefixes), Stalled())
+                waiting.add(StalledRun(age, number, prefixes[0], step))
+            return
+        saga = grant.name.removesuffix(str(number))
+        step, began, due = self._runs.execution(number, record, grant)
+        if 0 < (_attempt_timeout(grant) or self._max_age) < (age := self._age(began)):
+            owner = SIMPLE_OWNER if grant.simple else grant.holder.owner
+            self._overdue.add(StalledRun(age, number, saga, step, owner))
+        elif self._age(due) > self._max_age:
+            self._busy.add(saga)
+
+    def result(self) -> StalledRuns:
+        """Return the counts, without the runs that wait for busy workers."""
+        unattended = Stalled()
+        for prefixes, waiting in self._waiting.items():
+            if waiting.longest is not None and not any(map(self._is_draining, prefixes)):
+                unattended.add(waiting.longest, waiting.count)
+        return StalledRuns(self._overdue, unattended)
+
+    def _is_draining(self, saga: str) -> bool:
+        served = self._runs.served(saga)
+        return saga in self._busy or (served is not None and self._age(served) <= self._max_age)
+
+    def _age(self, time: int) -> float:
+        return (self._now - time) / 1000
+
+
+def _attempt_timeout(grant: Grant) -> float | None:
+    """Return the seconds that the holder allows each attempt. Any client can write the `meta`."""
+    seconds = (grant.meta or {}).get("attempt_timeout")
+    return seconds if type(seconds) in (int, float) and seconds and seconds > 0 else None

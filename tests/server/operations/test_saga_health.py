@@ -1,0 +1,295 @@
+"""Problems and metrics about the runs of a `Saga` that hang, or that no worker takes."""
+
+import json
+import re
+from collections.abc import Iterator
+from typing import Any
+from urllib.parse import quote
+from urllib.request import urlopen
+
+import pytest
+
+from raftcoord.client import Client
+from raftcoord.client.extensions import request
+from raftcoord.server.config.sections import HealthConfig
+from raftcoord.server.operations.health import sagas
+from raftcoord.server.saga_names import FORGETTING
+from tests.client.harness import InspectedCluster
+from tests.memory import kept_entries
+from tests.server.operations.health_helpers import configure
+
+LIMIT, DAY = 300, 86_400
+OVERDUE, UNATTENDED = "step-overdue", "run-unattended"
+GAUGES = {OVERDUE: "saga_steps_overdue", UNATTENDED: "saga_runs_unattended"}
+
+
+class Run:
+    """A run with the steps `a`, `b` and `c`, and the requests that its worker would send."""
+
+    def __init__(self, client: Client, key: str, saga: str = "steps/order/", **fields: Any) -> None:
+        self._client = client
+        begin = {"participants": [*"abc"], "timeout": DAY, "ask": "in_order", "key": saga + key}
+        self.id = self._post("/v1/transactions", begin | fields)["id"]
+        self._lock = f"/v1/locks/{quote(f'{saga}{self.id}', safe='')}"
+
+    def _post(self, path: str, body: dict[str, Any]) -> Any:
+        return request(self._client, "POST", path, body).value
+
+    def take(self, **meta: Any) -> None:
+        body = {"owner": "host-7", "ttl": 3_600, "meta": meta}
+        self._token = self._post(f"{self._lock}/acquire", body)["token"]
+
+    def release(self) -> None:
+        self._post(f"{self._lock}/release", {"owner": "host-7", "token": self._token})
+
+    def send(self, action: str, **body: Any) -> None:
+        self._post(f"/v1/transactions/{self.id}/{action}", body)
+
+    def succeed(self, steps: str) -> None:
+        for step in steps:
+            self.send("votes", participant=step, vote="commit")
+
+    def finish(self) -> None:
+        self.take()
+        self.succeed("abc")
+        for step in "cba":
+            self.send("acks", participant=step)
+        self.release()
+
+
+class Node:
+    """A cluster in virtual time, and the problems with sagas that it reports."""
+
+    def __init__(self, cluster: InspectedCluster, client: Client) -> None:
+        self.cluster, self.client = cluster, client
+
+    def begin(self, key: str = "1", **fields: Any) -> Run:
+        return Run(self.client, key, **fields)
+
+    def get(self, path: str) -> str:
+        with urlopen(f"http://{self.cluster.address}/{path}") as response:
+            return response.read().decode()
+
+    def configure(self, max_step_age: float) -> None:
+        health = HealthConfig(max_step_age=max_step_age)
+        self.cluster.do(lambda server: configure(server, health=health))
+
+    def after(self, seconds: float) -> dict[str, dict[str, Any]]:
+        """Advance the time, check the gauges, and return each problem's values by its code."""
+        self.cluster.advance(seconds)
+        records = json.loads(self.get("v1/cluster"))["problem_records"]
+        found = {
+            it["code"]: it["subject"] | it["figures"] for it in records if it["code"] in GAUGES
+        }
+        metrics = self.get("metrics")
+        for code, name in GAUGES.items():
+            (gauge,) = re.findall(rf"^raftcoord_{name} (.*)", metrics, re.M)
+            assert float(gauge) == found.get(code, {}).get("count", 0)
+        return found
+
+
+@pytest.fixture
+def node() -> Iterator[Node]:
+    with InspectedCluster() as cluster, cluster.client() as client:
+        yield Node(cluster, client)
+
+
+# A function that runs for long.
+
+
+def test_hanging_step_is_reported_with_its_process_until_it_ends(node: Node) -> None:
+    run = node.begin()
+    run.take()
+    run.succeed("a")
+    assert node.after(LIMIT) == {}
+    names = {"transaction": str(run.id), "saga": "steps/order/", "step": "b", "process": "host-7"}
+    assert node.after(1) == {OVERDUE: {**names, "count": 1, "seconds": LIMIT + 1}}
+    assert json.loads(node.get("v1/status"))["ready"]
+    run.succeed("b")
+    assert node.after(0) == {}
+
+
+def test_each_step_and_undo_has_its_own_time(node: Node) -> None:
+    run = node.begin()
+    run.take()
+    for action, body in (
+        ("votes", {"participant": "a", "vote": "commit"}),
+        ("votes", {"participant": "b", "vote": "commit"}),
+        ("votes", {"participant": "c", "vote": "abort"}),
+        ("acks", {"participant": "c"}),
+        ("failures", {"participant": "b", "decision": "abort", "error": "down"}),
+    ):
+        assert node.after(LIMIT - 1) == {}
+        run.send(action, **body)
+    assert node.after(LIMIT) == {}
+    assert node.after(1)[OVERDUE]["step"] == "a"  # it has overtaken the failed undo
+
+
+def test_step_counts_from_the_grant_and_not_from_its_wait(node: Node) -> None:
+    run = node.begin()
+    node.cluster.advance(LIMIT - 1)
+    run.take()
+    assert node.after(LIMIT) == {}
+
+
+def test_rollback_does_not_hide_a_hanging_step(node: Node) -> None:
+    run = node.begin()
+    run.take()
+    node.cluster.advance(LIMIT + 1)
+    run.send("rollback")
+    assert node.after(1)[OVERDUE]["seconds"] == LIMIT + 2
+
+
+@pytest.mark.parametrize(
+    ("attempt_timeout", "limit"), [(5, 5), (900.5, 900.5), ("5", LIMIT), (True, LIMIT), (-1, LIMIT)]
+)
+def test_valid_attempt_timeout_replaces_the_threshold(
+    node: Node, attempt_timeout: Any, limit: float
+) -> None:
+    node.begin().take(attempt_timeout=attempt_timeout)
+    assert node.after(limit) == {}
+    assert list(node.after(1)) == [OVERDUE]
+
+
+def test_run_is_found_although_its_prefix_and_key_contain_the_marker(node: Node) -> None:
+    node.begin("steps/x/1", saga="next-steps/steps/order/").take()
+    problems = node.after(LIMIT + 1)
+    assert (list(problems), problems[OVERDUE]["saga"]) == ([OVERDUE], "next-steps/steps/order/")
+
+
+# A run that no worker takes.
+
+
+def test_due_runs_are_reported_until_a_worker_takes_one(node: Node) -> None:
+    first = node.begin("1")
+    node.cluster.advance(1)
+    node.begin("2")
+    assert node.after(LIMIT - 1) == {}
+    names = {"transaction": str(first.id), "saga": "steps/order/", "step": "a"}
+    assert node.after(2) == {UNATTENDED: {**names, "count": 2, "seconds": LIMIT + 2}}
+    first.take()
+    assert node.after(0) == {}
+
+
+def test_run_of_a_dead_process_counts_from_the_end_of_its_lock(node: Node) -> None:
+    node.begin().take()
+    node.cluster.advance(3_600)
+    assert node.after(LIMIT) == {}
+    assert list(node.after(1)) == [UNATTENDED]
+
+
+@pytest.mark.parametrize("decision", [None, "abort"])
+def test_run_is_not_due_during_its_backoff(node: Node, decision: str | None) -> None:
+    run = node.begin(retry_interval=1_000, max_retry_interval=DAY)
+    if decision:
+        run.send("rollback")
+    for _ in range(2):
+        run.send("failures", participant="a", decision=decision, error="down")
+    assert node.after(2_000 + LIMIT) == {}
+    assert list(node.after(1)) == [UNATTENDED]
+
+
+def test_rollback_ends_the_backoff_of_a_step(node: Node) -> None:
+    run = node.begin(retry_interval=DAY)
+    run.send("failures", participant="a", error="down")
+    node.cluster.advance(1_000)
+    run.send("rollback")
+    assert node.after(LIMIT) == {}
+    assert list(node.after(1)) == [UNATTENDED]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"saga": "approval/"}, {"saga": "steps/"}, {"ask": "at_once"}, {"decide": "on_request"}],
+    ids=str,
+)
+def test_transaction_that_waits_for_a_person_is_no_problem(
+    node: Node, fields: dict[str, str]
+) -> None:
+    node.begin(**fields)
+    assert node.after(3 * LIMIT) == {}
+
+
+def test_saga_with_web_steps_needs_no_worker(node: Node) -> None:
+    node.cluster.enable_callbacks()
+    node.begin(callbacks={"c": f"http://{node.cluster.address}/never-reached"})
+    assert node.after(3 * LIMIT) == {}
+
+
+def test_backlog_is_reported_only_after_its_workers_have_stopped(node: Node) -> None:
+    runs = [node.begin(str(number)) for number in range(5)]
+    for run in runs[:3]:
+        assert node.after(LIMIT - 1) == {}
+        run.finish()
+    assert node.after(LIMIT) == {}
+    assert node.after(1)[UNATTENDED]["count"] == 2
+
+
+def test_backlog_behind_one_long_run_is_reported_only_if_that_hangs(node: Node) -> None:
+    first, _ = node.begin("1"), node.begin("2")
+    first.take()
+    for step in "ab":
+        assert node.after(LIMIT - 1) == {}
+        first.succeed(step)
+    assert set(node.after(LIMIT + 1)) == {OVERDUE, UNATTENDED}
+
+
+def test_runs_that_their_callers_execute_do_not_hide_a_missing_worker(node: Node) -> None:
+    stranded = node.begin("stranded")
+    node.cluster.advance(LIMIT)
+    node.begin("done").finish()
+    node.begin("running").take()
+    assert node.after(1)[UNATTENDED]["transaction"] == str(stranded.id)
+
+
+def test_neither_another_sagas_worker_nor_an_operator_hides_a_missing_worker(node: Node) -> None:
+    _, forgotten, other = node.begin("1"), node.begin("2"), node.begin(saga="steps/refund/")
+    node.cluster.advance(LIMIT)
+    other.finish()
+    forgotten.take(**FORGETTING)
+    assert node.after(1)[UNATTENDED]["count"] == 2
+
+
+# Both.
+
+
+@pytest.mark.parametrize(("max_step_age", "expected"), [(1_000, {OVERDUE, UNATTENDED}), (0, set())])
+def test_threshold_can_be_raised_or_disabled(
+    node: Node, max_step_age: float, expected: set[str]
+) -> None:
+    node.configure(max_step_age)
+    node.begin("1").take()
+    node.begin("2")
+    assert node.after(1_000) == {}
+    assert set(node.after(1)) == expected
+
+
+def test_changes_that_a_snapshot_skipped_count_from_its_installation(node: Node) -> None:
+    node.begin("1").take()
+    node.begin("2")
+    node.cluster.advance(LIMIT)
+    node.begin(saga="other/")  # a snapshot has the time of its last entry
+    node.cluster.do(lambda server: server.gateway.resync())
+    assert node.after(LIMIT) == {}
+    assert set(node.after(1)) == {OVERDUE, UNATTENDED}
+
+
+def test_all_batches_are_counted(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sagas, "RUNS_PER_BATCH", 2)
+    for number in range(5):
+        node.begin(str(number))
+    assert node.after(LIMIT + 1)[UNATTENDED]["count"] == 5
+
+
+def test_node_keeps_nothing_about_finished_or_forgotten_runs(node: Node) -> None:
+    node.begin("finished").finish()
+    for key, steps in (("committed", "abc"), ("undoing", "a")):
+        run = node.begin(key)
+        run.take()
+        run.succeed(steps)
+        if key == "undoing":
+            run.send("rollback")
+        run.send("forget")
+        run.release()
+    assert node.cluster.do(lambda server: kept_entries(server.gateway.saga_runs)) == 0
+    assert node.after(3 * LIMIT) == {}
