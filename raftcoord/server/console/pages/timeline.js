@@ -31,7 +31,7 @@ export function timeline(transaction, read) {
     const part = transaction.participants[name];
     const status = statusOf(transaction, name, part, isReached);
     if (isSaga && part.vote !== "commit") isReached = false;
-    return step(name, part, status, read);
+    return step(name, part, status, lastError(transaction, part), read);
   });
   return h("ol", { class: isSaga ? "card timeline ordered" : "card timeline" }, items);
 }
@@ -47,25 +47,27 @@ function statusOf({ ask, state, decision, step: current }, name, part, isReached
   }
   if (vote) return ask === "in_order" ? "done" : "voted";
   if (state === "lost") return "unknown"; // it may have run after the backup
-  if (lastError(part)) return "failing";
+  if (lastError({ decision }, part)) return "failing";
   if (name === current || callback?.active) return "current";
   return ask === "in_order" ? "not-started" : "no-vote";
 }
 
 /** Return the error of the request that a participant keeps failing, if any. */
-export function lastError({ callback, attempts, acked }) {
+export function lastError({ decision }, { callback, attempts, vote, acked }) {
   const last = attempts?.at(-1);
   if (acked || last?.ongoing) return null;
   if (callback) return callback.active && callback.attempts > 0 ? callback.error : null;
-  return last?.failed ? last.text || t("failed") : null;
+  // A worker records only its failures, so the last attempt of a finished step can be one.
+  const isCurrent = last?.decision === decision && (decision !== null || !vote);
+  return isCurrent && last.failed ? last.text || t("failed") : null;
 }
 
-function step(name, part, status, read) {
+function step(name, part, status, error, read) {
   const { callback, failure, attempts = [] } = part;
   const [mark, tone] = LOOKS[status];
   return h(
     "li",
-    { key: name, class: lastError(part) ? "ill" : tone },
+    { key: name, class: error ? "ill" : tone },
     h("i", { "aria-hidden": "true" }, mark),
     h(
       "h3",

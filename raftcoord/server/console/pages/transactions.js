@@ -9,6 +9,7 @@ import { List, emptyState, example } from "../parts/lists.js";
 import { href, route, withQuery } from "../router.js";
 import { prefixFor, prefixesFor, state } from "../state.js";
 import { has, number, say, t } from "../texts.js";
+import { guarded, holderOf, isUnfinished, lockNames, worker } from "./runs.js";
 import { lastError, timeline } from "./timeline.js";
 import { namesIn } from "./values.js";
 
@@ -98,12 +99,10 @@ function hint() {
   return chosen() === "aborted" && h("p", { class: "note" }, say("aborted-text", { link: all }));
 }
 
-/** Return whether a request that is still needed fails. A vote is not, after the decision. */
+/** Return whether a request that is still needed fails. */
 function isFailing(one) {
-  const isPending = ["open", "committed", "undoing"].includes(stateOf(one));
-  const isNeeded = ({ callback, attempts }) =>
-    callback || (isPending && attempts.at(-1).decision === one.decision);
-  return Object.values(one.participants).some((part) => lastError(part) && isNeeded(part));
+  const isNeeded = ({ callback }) => callback || isUnfinished(one);
+  return Object.values(one.participants).some((part) => lastError(one, part) && isNeeded(part));
 }
 
 /** Render the state. That of a finished transaction does not tell its decision. */
@@ -121,8 +120,9 @@ const reasonOf = ({ reason }) => (has(`reason.${reason}`) ? t(`reason.${reason}`
 function progress(one) {
   const line = (text, tone = "") => h("span", { class: `clipped ${tone}`, title: text }, text);
   const parts = Object.entries(one.participants);
-  const failing = parts.find(([, part]) => lastError(part));
-  if (failing) return line(`${failing[0]}: ${lastError(failing[1])}`, "refusal");
+  const failing = parts.filter(([, part]) => lastError(one, part));
+  const shown = failing.find(([name]) => name === one.step) ?? failing[0];
+  if (shown) return line(`${shown[0]}: ${lastError(one, shown[1])}`, "refusal");
   if (one.step && one.state !== "lost") return line(t("at-step", { name: one.step }));
   if (one.reason) return line(reasonOf(one), "quiet");
   if (one.state === "finished") return null;
@@ -143,6 +143,7 @@ export const detail = new Detail("transactions", {
       "transaction-id": String(one.id),
       "age": age(one.age, read),
       "times-out-in": rest(one.expires_in, read),
+      "run-worker": worker(one, read),
       "session": sessionLink(one.session),
       "about": json(one.meta),
     }),
@@ -159,7 +160,8 @@ async function fetchTransaction(id) {
   const ordered = (one, text) => ({ ...one, order: namesIn(text, "participants") });
   try {
     const text = await lookText(path("transactions", id));
-    return ordered(JSON.parse(text), text);
+    const one = ordered(JSON.parse(text), text);
+    return { ...one, holder: await holderOf(one) };
   } catch (error) {
     if (!(error instanceof Refused && error.problem.type?.endsWith("outcome-lost"))) throw error;
     for (const prefix of prefixesFor("transactions")) {
@@ -198,13 +200,15 @@ function actions(one) {
 function button(one, what, verb, text = `${what}-text`) {
   const name = nameOf(one);
   const keyOrGid = one.key?.replace(/^dtm\//, "");
+  const run = async () => {
+    await ask("POST", path("transactions", one.id, what));
+    return t(`${what}-done`, { id: name });
+  };
+  const needsLock = what === "forget" && isUnfinished(one) && lockNames(one).length > 0;
   return action(t(what), name, whyNot(verb, "transactions", keyOrGid), () => ({
     title: t(`${what}-title`, { id: name }),
     text: t(text),
     verb: t(what),
-    run: async () => {
-      await ask("POST", path("transactions", one.id, what));
-      return t(`${what}-done`, { id: name });
-    },
+    ...(needsLock ? guarded(one, run) : { run }),
   }));
 }

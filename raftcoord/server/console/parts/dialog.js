@@ -39,7 +39,7 @@ export function confirm(what) {
   dialog.replaceChildren(); // a reused control would keep what the user typed into it
   show();
   dialog.showModal();
-  const first = dialog.querySelector("input, textarea, [value=no]");
+  const first = dialog.querySelector("input:not([type=checkbox]), textarea, [value=no]");
   first.focus();
   if (first.localName === "input") first.selectionStart = first.value.length;
 }

@@ -1,0 +1,115 @@
+// The lock of a `Saga`'s run, which tells whether a process is executing it.
+// `saga_names.py` has the same rules for the names.
+
+import { h } from "../dom.js";
+import { Refused, ask, look, path } from "../node.js";
+import { full, link, quiet } from "../parts/cells.js";
+import { may, passed } from "../state.js";
+import { duration, say, t } from "../texts.js";
+
+/** Seconds that forgetting waits for the lock; below the timeout of a request. */
+const WAIT = 4;
+const TTL = 15;
+const POLL_MS = 200;
+
+export const isUnfinished = (one) => one.undoing || ["open", "committed"].includes(one.state);
+
+/** Return the names that a run's lock can have; none for any other transaction. */
+export function lockNames({ id, key = "", ask: kind, decide, participants }) {
+  const hasUrls = Object.values(participants).some((part) => part.callback);
+  if (kind !== "in_order" || decide !== "auto" || hasUrls) return [];
+  const matches = [...key.matchAll(/(?=(steps\/[^/]+\/))/g)];
+  return matches.map((match) => `${key.slice(0, match.index)}${match[1]}${id}`);
+}
+
+const readable = (one) => lockNames(one).filter((name) => may("read", "locks", name));
+
+/** Return whether a transaction is a run whose lock the user may not read. */
+const isHidden = (one) => lockNames(one).length > 0 && readable(one).length === 0;
+
+/** Return the holder of a run's lock, or null. */
+export const holderOf = (one) => firstHolder(readable(one), look);
+
+/** Return a holder of any of these locks, or null. `read` takes a path and returns its body. */
+async function firstHolder(names, read) {
+  for (const name of names) {
+    try {
+      const [holder] = (await read(path("locks", name))).holders;
+      if (holder) return holder;
+    } catch (error) {
+      if (error.status !== 400) throw error; // 400: the name is too long for a lock
+    }
+  }
+  return null;
+}
+
+/** Say which process has a run. A finished one can have a process after a forced forget. */
+export function worker(one, read) {
+  if (one.holder) {
+    const { owner, session, held_for } = one.holder;
+    const process = session ? link("sessions", session, owner) : full(owner);
+    return say("run-held", { process, time: duration(held_for + passed(read)) });
+  }
+  if (!isUnfinished(one) || lockNames(one).length === 0) return null;
+  return quiet(isHidden(one) ? t("run-hidden", { lock: lockNames(one)[0] }) : t("run-free"));
+}
+
+/** Return the `form` and the `run` of a dialog that calls `forget` once no process has the run. */
+export function guarded(one, forget) {
+  let isForced = false;
+  const onchange = (event) => (isForced = event.target.checked);
+  const box = h("input", { type: "checkbox", onchange });
+  return {
+    form: isHidden(one)
+      ? h("p", { class: "note warn" }, t("forget-unchecked", { lock: lockNames(one)[0] }))
+      : h("label", { class: "check" }, box, " ", t("forget-force")),
+    run: () => (isForced || isHidden(one) ? forget() : withoutWorker(one, forget)),
+  };
+}
+
+const current = (target) => ask("GET", target);
+const refusal = (detail) => new Refused(409, { detail });
+const acks = (one) => Object.values(one.participants).filter((part) => part.acked).length;
+
+/** Call `forget` with the run's lock held, or else after seeing it free. Throws Refused. */
+async function withoutWorker(one, forget) {
+  const owner = `console/${Math.random().toString(16).slice(2)}`;
+  const deadline = performance.now() + WAIT * 1000;
+  const grants = [];
+  try {
+    for (const name of readable(one)) {
+      const grant = await acquire(name, owner);
+      if (grant) grants.push(grant);
+      else await awaitRelease(name, deadline);
+    }
+    if (acks(await current(path("transactions", one.id))) !== acks(one))
+      throw refusal(t("forget-advanced"));
+    return await forget();
+  } finally {
+    // After a failed release, the lock expires.
+    for (const { name, token } of grants)
+      await ask("POST", path("locks", name, "release"), { owner, token }).catch(() => {});
+  }
+}
+
+async function awaitRelease(name, deadline) {
+  for (let holder; (holder = await firstHolder([name], current)); ) {
+    if (performance.now() >= deadline) {
+      const values = { process: holder.owner, time: duration(holder.held_for) };
+      throw refusal(t("forget-refused", values));
+    }
+    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+  }
+}
+
+/** Return a grant, or null if the lock stays held, the user may not take it, or space is short. */
+async function acquire(name, owner) {
+  if (!may("write", "locks", name)) return null;
+  const body = { owner, ttl: TTL, wait: WAIT, meta: { purpose: "forget" } };
+  try {
+    return await ask("POST", path("locks", name, "acquire"), body);
+  } catch (error) {
+    if (error instanceof Refused) return null;
+    throw error;
+  }
+}
