@@ -455,7 +455,7 @@ def _awaited(record: Record) -> list[str]:
         pending = not (part["acked"] if record["decision"] else part["vote"])
         if pending and (step in (None, name) or _has_turn(retries)):
             failures[name] = retries.get("attempts", 0)
-    return sorted(failures, key=lambda name: -failures[name])
+    return sorted(failures, key=lambda name: (-failures[name], name != step))
 
 
 def _next_attempt(retries: Record) -> str | None:
