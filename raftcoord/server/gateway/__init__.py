@@ -9,6 +9,7 @@
 - `early_rejection`: rejects acquires on held locks without a log entry.
 - `remaining`: the time that a lease has left when the response is sent.
 - `handoff_ages`: how long ring members have owed a handoff.
+- `saga_runs`: when the runs of a `Saga` last advanced.
 - `read_batcher`: linearizable and stale reads.
 - `watches`, `key_watches`, `cursors`: subscriptions to the change feed and to keys.
 - `shared_changes`: large changes of keys, encoded once for all their watchers.

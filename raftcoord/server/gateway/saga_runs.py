@@ -18,7 +18,7 @@ from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.machine import PRIORITY_GRACE, Machine
 from raftcoord.machine.transactions.options import DEFAULTS
 from raftcoord.machine.transactions.records import Transaction
-from raftcoord.server.saga_callbacks.retries import MIN_BACKOFF, Backoff
+from raftcoord.server.retries import MIN_BACKOFF, Backoff
 from raftcoord.server.saga_names import FORGETTING, saga_prefixes
 
 WAITED: Final = 10_000

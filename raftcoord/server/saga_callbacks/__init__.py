@@ -9,7 +9,6 @@ and retries them. The order of the steps is a rule of the state machine
 - `requester`: makes one attempt, follows its redirects, and describes its outcome.
 - `messages`: builds and signs a request, and interprets its response.
 - `dtm`: requests and responses in dtm's format.
-- `retries`: the intervals between attempts.
 - `limits`: the adaptive limits on concurrent requests.
 - `notes`: writes failed attempts to the replicated log, in batches.
 - `outages`: logs the endpoints that fail.

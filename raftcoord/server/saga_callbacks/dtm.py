@@ -7,8 +7,8 @@ callback.
 from urllib.parse import urlencode
 
 from raftcoord.machine.transactions.dtm_plan import OPS, DtmPlan
+from raftcoord.server.retries import Backoff
 from raftcoord.server.saga_callbacks.messages import Attempt, InProgress, Verdict
-from raftcoord.server.saga_callbacks.retries import Backoff
 from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse, NotDelivered
 
 RETRY_INTERVAL = 10_000

@@ -21,7 +21,7 @@ from raftcoord.commands import (
 )
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.records import Transaction
-from raftcoord.server.saga_callbacks.retries import MIN_BACKOFF, Backoff
+from raftcoord.server.retries import MIN_BACKOFF, Backoff
 from raftcoord.server.saga_callbacks.sender import (
     MAX_BODY,
     TIMEOUT,

@@ -1,60 +1,26 @@
 """Problems and metrics about the runs of a `Saga` that hang, or that no worker takes."""
 
+import asyncio
 import json
 import re
 from collections.abc import Iterator
 from typing import Any
-from urllib.parse import quote
 from urllib.request import urlopen
 
 import pytest
 
 from raftcoord.client import Client
-from raftcoord.client.extensions import request
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.operations.health import sagas
 from raftcoord.server.saga_names import FORGETTING
 from tests.client.harness import InspectedCluster
 from tests.memory import kept_entries
 from tests.server.operations.health_helpers import configure
+from tests.server.operations.saga_runs import DAY, Run
 
-LIMIT, DAY = 300, 86_400
+LIMIT = 300
 OVERDUE, UNATTENDED = "step-overdue", "run-unattended"
 GAUGES = {OVERDUE: "saga_steps_overdue", UNATTENDED: "saga_runs_unattended"}
-
-
-class Run:
-    """A run with the steps `a`, `b` and `c`, and the requests that its worker would send."""
-
-    def __init__(self, client: Client, key: str, saga: str = "steps/order/", **fields: Any) -> None:
-        self._client = client
-        begin = {"participants": [*"abc"], "timeout": DAY, "ask": "in_order", "key": saga + key}
-        self.id = self._post("/v1/transactions", begin | fields)["id"]
-        self._lock = f"/v1/locks/{quote(f'{saga}{self.id}', safe='')}"
-
-    def _post(self, path: str, body: dict[str, Any]) -> Any:
-        return request(self._client, "POST", path, body).value
-
-    def take(self, **meta: Any) -> None:
-        body = {"owner": "host-7", "ttl": 3_600, "meta": meta}
-        self._token = self._post(f"{self._lock}/acquire", body)["token"]
-
-    def release(self) -> None:
-        self._post(f"{self._lock}/release", {"owner": "host-7", "token": self._token})
-
-    def send(self, action: str, **body: Any) -> None:
-        self._post(f"/v1/transactions/{self.id}/{action}", body)
-
-    def succeed(self, steps: str) -> None:
-        for step in steps:
-            self.send("votes", participant=step, vote="commit")
-
-    def finish(self) -> None:
-        self.take()
-        self.succeed("abc")
-        for step in "cba":
-            self.send("acks", participant=step)
-        self.release()
 
 
 class Node:
@@ -279,6 +245,31 @@ def test_all_batches_are_counted(node: Node, monkeypatch: pytest.MonkeyPatch) ->
     for number in range(5):
         node.begin(str(number))
     assert node.after(LIMIT + 1)[UNATTENDED]["count"] == 5
+
+
+def test_large_survey_is_reused(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sagas, "RUNS_PER_SECOND", 1 / DAY)
+    node.begin()
+    assert node.after(0) == {}
+    assert node.after(LIMIT + 1) == {}
+
+
+def test_request_gets_the_previous_result_while_a_slow_scan_continues(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    resume, refresh = asyncio.Event(), sagas.RunSurveyor._refresh
+
+    async def delayed(*arguments: Any) -> None:
+        await resume.wait()
+        await refresh(*arguments)
+
+    node.begin()
+    with monkeypatch.context() as patch:
+        patch.setattr(sagas.RunSurveyor, "_refresh", delayed)
+        patch.setattr(sagas, "MAX_WAIT", 0.001)
+        assert node.after(LIMIT + 1) == {}
+    node.cluster.do(lambda server: resume.set())
+    assert list(node.after(0)) == [UNATTENDED]
 
 
 def test_node_keeps_nothing_about_finished_or_forgotten_runs(node: Node) -> None:

@@ -13,17 +13,14 @@ from typing import Final, NamedTuple, TypeVar
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.callbacks import Callback
 from raftcoord.machine.transactions.failures import Failure
-from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.operations.health.sagas import StalledRuns, stalled_runs
+from raftcoord.server.operations.health.sagas import RunSurveyor, StalledRuns
 
 SCAN_BATCH: Final = 5_000
 """Rows examined per iteration of the event loop."""
 ROWS_PER_SECOND: Final = 20_000
 """A survey is reused for one second per this many rows, which take 8 to 60 ms to scan."""
-ROWS_PER_TRANSACTION: Final = 4
-"""Rows that an unfinished transaction counts for, because a run is spread over several tables."""
 LISTED_HANDOFFS: Final = 10
 PERSISTENT: Final = 3
 """Failed attempts from which a participant is a problem. With the backoff they take about 3 s."""
@@ -84,24 +81,24 @@ class Surveyor:
 
     def __init__(self) -> None:
         self._running = asyncio.Lock()
-        self._last: Backlog | None = None
+        self._last: tuple[Handoffs, Failures] | None = None
         self._valid_until = 0.0
+        self._runs = RunSurveyor()
 
     async def survey(self, gateway: Gateway, health: HealthConfig) -> Backlog:
         """Scan the ring members, the callbacks and the runs of sagas."""
         machine, now = gateway.machine, asyncio.get_running_loop().time
+        runs = await self._runs.survey(gateway, health.max_step_age)
         async with self._running:
             if self._last is None or now() >= self._valid_until:
                 handoffs = await _handoffs(gateway, health.max_handoff_age)
-                runs = await stalled_runs(gateway, health.max_step_age)
-                self._last = Backlog(handoffs, await _failures(machine), runs)
+                self._last = handoffs, await _failures(machine)
                 members, callbacks = machine.rings.handoff, machine.transactions.callbacks
                 rows = (
                     len(members.incarnations) + len(callbacks.table) + len(callbacks.failures.table)
                 )
-                rows += ROWS_PER_TRANSACTION * sum(map(machine.transactions.count_of, LISTED))
                 self._valid_until = now() + rows // ROWS_PER_SECOND
-            return self._last
+            return Backlog(*self._last, runs)
 
 
 async def _handoffs(gateway: Gateway, max_age: float) -> Handoffs:

@@ -15,6 +15,10 @@ from raftcoord.server.gateway.gateway import Gateway
 
 RUNS_PER_BATCH: Final = 500
 """Transactions examined per iteration of the event loop."""
+RUNS_PER_SECOND: Final = 5_000
+"""A survey is reused for one second per this many transactions, which take about 30 ms to scan."""
+MAX_WAIT: Final = 1.0
+"""Seconds after which a request gets the previous result, while the scan continues."""
 
 
 class StalledRun(NamedTuple):
@@ -58,16 +62,35 @@ class StalledRuns(NamedTuple):
     unattended: Stalled
 
 
-async def stalled_runs(gateway: Gateway, max_age: float) -> StalledRuns:
-    """Scan the unfinished transactions. With `max_age` 0, only an `attempt_timeout` applies."""
-    survey, transactions = _Survey(gateway, max_age), gateway.machine.transactions
-    numbers = [number for state in LISTED for number in transactions.stored.lists[state].rows]
-    for start in range(0, len(numbers), RUNS_PER_BATCH):
-        if start:
-            await asyncio.sleep(0)
-        for number in numbers[start : start + RUNS_PER_BATCH]:
-            survey.examine(number)
-    return survey.result()
+class RunSurveyor:
+    """Source of surveys, which bounds their share of the CPU and the time that a request waits."""
+
+    def __init__(self) -> None:
+        self._last = StalledRuns(Stalled(), Stalled())
+        self._scan: asyncio.Task[None] | None = None
+        self._valid_until = 0.0
+
+    async def survey(self, gateway: Gateway, max_age: float) -> StalledRuns:
+        """Return the latest result. With `max_age` 0, only an `attempt_timeout` applies."""
+        if self._scan is None or self._scan.done():
+            if gateway.loop.time() < self._valid_until:
+                return self._last
+            self._scan = asyncio.create_task(self._refresh(gateway, max_age))
+        done, _ = await asyncio.wait([self._scan], timeout=MAX_WAIT)
+        for scan in done:
+            scan.result()
+        return self._last
+
+    async def _refresh(self, gateway: Gateway, max_age: float) -> None:
+        survey, lists = _Survey(gateway, max_age), gateway.machine.transactions.stored.lists
+        numbers = [number for state in LISTED for number in lists[state].rows]
+        for start in range(0, len(numbers), RUNS_PER_BATCH):
+            if start:
+                await asyncio.sleep(0)
+            for number in numbers[start : start + RUNS_PER_BATCH]:
+                survey.examine(number)
+        self._last = survey.result()
+        self._valid_until = gateway.loop.time() + len(numbers) // RUNS_PER_SECOND
 
 
 class _Survey:

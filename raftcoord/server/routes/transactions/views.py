@@ -27,7 +27,7 @@ from raftcoord.server.context import (
     seconds_left,
 )
 from raftcoord.server.handling.request import Request
-from raftcoord.server.saga_callbacks.retries import MIN_BACKOFF, Backoff
+from raftcoord.server.retries import MIN_BACKOFF, Backoff
 from raftcoord.server.schemas import transactions as schemas
 
 
