@@ -29,6 +29,7 @@ from raftcoord.server.process import NOT_PERMITTED
 from tests.cli.backups.files import write_backup
 from tests.project.hosts.site import Site
 from tests.project.hosts.steps import DOCS, blocks_of
+from tests.project.test_saga_runbook import saga_blocks
 from tests.server.handling.access_helpers import ANY_IDENTITY, OPEN, QUERIES, body_of, named
 
 DEPLOY = DOCS / "deploy"
@@ -64,7 +65,8 @@ def test_the_procedures_work_host_by_host(tmp_path: Path) -> None:
         expect_changed_configuration(site)  # all nodes have restarted by now
         recover(site)
     for page in ("deploy.md", "runbooks.md", "security.md", "upgrades.md"):
-        assert blocks_of(f"operate/{page}") <= site.followed, f"{page} has code that did not run"
+        blocks = blocks_of(f"operate/{page}") - saga_blocks()
+        assert blocks <= site.followed, f"{page} has code that did not run"
 
 
 def run_program_of_two_teams(site: Site) -> None:
@@ -217,7 +219,7 @@ def expect_state(site: Site, keys: set[str], old_token: int) -> None:
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd")
 def test_systemd_units_are_valid(tmp_path: Path) -> None:
     for unit in (*DEPLOY.glob("*.service"), *DEPLOY.glob("*.timer")):
-        text = unit.read_text().replace("/opt/raftcoord/bin/raftcoord", sys.executable)
+        text = re.sub(r"/opt/\S+/bin/raftcoord", sys.executable, unit.read_text())
         (tmp_path / unit.name).write_text(text)
     command = ["systemd-analyze", "verify", "--man=no", *tmp_path.iterdir()]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
