@@ -13,7 +13,9 @@ from typing import Final, NamedTuple, TypeVar
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.callbacks import Callback
 from raftcoord.machine.transactions.failures import Failure
+from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.operations.health.sagas import RunSurveyor, StalledRuns
 
 SCAN_BATCH: Final = 5_000
 """Rows examined per iteration of the event loop."""
@@ -71,6 +73,7 @@ class Backlog(NamedTuple):
 
     handoffs: Handoffs
     failures: Failures
+    runs: StalledRuns
 
 
 class Surveyor:
@@ -78,22 +81,24 @@ class Surveyor:
 
     def __init__(self) -> None:
         self._running = asyncio.Lock()
-        self._last: Backlog | None = None
+        self._last: tuple[Handoffs, Failures] | None = None
         self._valid_until = 0.0
+        self._runs = RunSurveyor()
 
-    async def survey(self, gateway: Gateway, max_handoff_age: float) -> Backlog:
-        """Scan the ring members and callbacks. With `max_handoff_age` 0, no handoff is overdue."""
+    async def survey(self, gateway: Gateway, health: HealthConfig) -> Backlog:
+        """Scan the ring members, the callbacks and the runs of sagas."""
         machine, now = gateway.machine, asyncio.get_running_loop().time
+        runs = await self._runs.survey(gateway, health.max_step_age)
         async with self._running:
             if self._last is None or now() >= self._valid_until:
-                handoffs = await _handoffs(gateway, max_handoff_age)
-                self._last = Backlog(handoffs, await _failures(machine))
+                handoffs = await _handoffs(gateway, health.max_handoff_age)
+                self._last = handoffs, await _failures(machine)
                 members, callbacks = machine.rings.handoff, machine.transactions.callbacks
                 rows = (
                     len(members.incarnations) + len(callbacks.table) + len(callbacks.failures.table)
                 )
                 self._valid_until = now() + rows // ROWS_PER_SECOND
-            return self._last
+            return Backlog(*self._last, runs)
 
 
 async def _handoffs(gateway: Gateway, max_age: float) -> Handoffs:
