@@ -27,6 +27,7 @@ PACKAGES = {
     "dtmcli": ("dtmcli",),
     "mysql.connector": ("mysql-connector-python",),
     "MySQLdb": ("mysqlclient",),
+    "psycopg_pool": ("psycopg-pool",),
 }
 """The packages that each module needs beyond `.venv`."""
 

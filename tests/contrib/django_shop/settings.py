@@ -1,0 +1,14 @@
+"""Django's settings. PGHOST and PGUSER select the server."""
+
+from tests.contrib.django_shop import POOL_SIZE
+
+INSTALLED_APPS = ["tests.contrib.django_shop"]
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+DATABASES = {
+    # Without CONN_HEALTH_CHECKS, so that steps get the connections that a restart has ended.
+    "default": {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": "postgres",
+        "OPTIONS": {"pool": {"min_size": 2, "max_size": POOL_SIZE}},
+    }
+}
