@@ -26,9 +26,10 @@ from bench.scenarios import ALL, Plan, Scenario, Selected
 from bench.scenarios.partitions import report as partitions
 from bench.scenarios.stages import STAGES
 from bench.scenarios.stalls.measure import report, stalls
-from bench.smoke import smoke_cost, smoke_partitions, smoke_stalls
+from bench.smoke import smoke_cost, smoke_partitions, smoke_stalls, smoke_workers
 from bench.systems import KINDS
 from bench.versus import CASES, commit_of, comparison, versus
+from bench.workers import report as workers
 from raftcoord import cluster_name
 from raftcoord.local.errors import ClusterError
 
@@ -72,9 +73,11 @@ def _go(options: argparse.Namespace) -> int:
     if options.smoke:
         status = smoke_cost(_say) | smoke_stalls(options.data, _say)
         smoke_partitions(options.data, _say)
+        smoke_workers(options.data, _say)
         return status
-    if options.partitions:
-        return partitions.run(options.data, options.report, _say)
+    if options.partitions or options.workers:
+        run = partitions.run if options.partitions else workers.run
+        return run(options.data, options.report, _say)
     if options.stalls:
         found = stalls(options.data, _say, is_short=options.quick, only=options.only or ())
         return report(found)
@@ -191,7 +194,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--smoke",
         action="store_true",
-        help="run --cost, a short check of stalls, and --partitions with tiny sizes",
+        help="run --cost, a short check of stalls, and --partitions and --workers with tiny sizes",
     )
     for flag, purpose in (
         ("--cost", "check that no request executes over 1%% more bytecodes than recorded"),
@@ -209,6 +212,11 @@ def _parser() -> argparse.ArgumentParser:
         "--partitions",
         action="store_true",
         help="measure a ring with partitions beside classic rings and uhashring",
+    )
+    parser.add_argument(
+        "--workers",
+        action="store_true",
+        help="measure a saga's worker beside DBOS, with a small and a large backlog",
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="file for the results")
     parser.add_argument(

@@ -2,7 +2,7 @@
 
 Requests are checked by their bytecodes. A stall is processor time, divided by the time of a unit of
 plain Python work measured directly before and after, so that a slow machine passes. The
-benchmark of partitions only has to run: the figures of its tiny sizes are not compared.
+benchmarks of partitions and workers only have to run: the figures of tiny sizes are not compared.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from bench.cost.record import RECORDED, OtherPython, check
 from bench.scenarios.partitions import report as partitions
 from bench.scenarios.partitions.cases import TINY
 from bench.scenarios.stalls.measure import stalls
+from bench.workers import measure as workers
+from bench.workers.report import grid
 
 UNITS = 20_000
 STALL_LIMIT = 25_000.0  # 0.1 s on a machine on which a unit takes 4 µs
@@ -51,6 +53,13 @@ def smoke_partitions(data: Path, say: Callable[[str], None]) -> None:
     """Run the benchmark of partitions with tiny sizes. Raises BenchError if a part fails."""
     rows = partitions.grid(partitions.measure(TINY, data, lambda _: None)).rows
     say(f"the benchmark of partitions took its {len(rows)} figures")
+
+
+def smoke_workers(data: Path, say: Callable[[str], None]) -> None:
+    """Run our side of the benchmark of workers with tiny sizes. Raises BenchError if it fails."""
+    values = workers.measure(workers.TINY, data, lambda _: None, with_dbos=False, anywhere=True)
+    rows = grid(values).rows
+    say(f"the benchmark of workers measured its {len(rows)} cases")
 
 
 def smoke_stalls(data: Path, say: Callable[[str], None]) -> int:

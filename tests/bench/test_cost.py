@@ -39,6 +39,7 @@ def recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(smoke, "RECORDED", file)
     monkeypatch.setattr(smoke, "stalls", lambda *_, **__: {"put": 0.0})
     monkeypatch.setattr(smoke.partitions, "measure", lambda *_: {})
+    monkeypatch.setattr(smoke.workers, "measure", lambda *_, **__: [])
     return file
 
 
