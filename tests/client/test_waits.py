@@ -41,9 +41,10 @@ import pytest
 from raftcoord.client import AsyncClient, Client, LockLost, LockTimeout, Unavailable, core
 from raftcoord.client.transport.stream import Stream
 from raftcoord.client.transport.window import WINDOW_SIZE
+from raftcoord.coroutines import complete
 from raftcoord.errors import Malformed, OutcomeUnknown
 from raftcoord.simple.retries import TransactionRetries
-from raftcoord.simple.server import Server, run
+from raftcoord.simple.server import Server
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.client.virtual import VirtualWorld, virtual_world
 
@@ -259,7 +260,7 @@ def test_a_silent_node_ends_a_simple_prepare() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         server = Server(f"http://127.0.0.1:{listener.getsockname()[1]}", 0.05, "/")
         with pytest.raises(OutcomeUnknown):
-            run(TransactionRetries(server, "a", 0.05).prepare(10))
+            complete(TransactionRetries(server, "a", 0.05).prepare(10))
 
 
 def test_acquire_without_a_response_ends_exactly_at_its_limit() -> None:

@@ -29,7 +29,7 @@ from raftcoord.server.process import NOT_PERMITTED
 from tests.cli.backups.files import write_backup
 from tests.project.hosts.site import Site
 from tests.project.hosts.steps import DOCS, blocks_of
-from tests.project.test_saga_runbook import saga_blocks
+from tests.project.saga_runbook import saga_blocks
 from tests.server.handling.access_helpers import ANY_IDENTITY, OPEN, QUERIES, body_of, named
 
 DEPLOY = DOCS / "deploy"

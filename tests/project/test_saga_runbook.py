@@ -23,15 +23,9 @@ from tests.cli.helpers import run
 from tests.project.hosts.steps import DOCS, steps_under
 from tests.project.leftovers import unfinished
 from tests.project.runner import ROOT
+from tests.project.saga_runbook import DIAGNOSIS, FAILS, GIVE_UP, HANGS, NO_WORKER, PAGE, UNDO_HANGS
 
 pytestmark = pytest.mark.slow
-PAGE = "operate/runbooks.md"
-DIAGNOSIS = "Repair a saga"
-FAILS = "A step fails"
-HANGS = "A step hangs"
-UNDO_HANGS = "An undo hangs"
-NO_WORKER = "No worker takes a run"
-GIVE_UP = "Give up on a run"
 CHANGES = {"debit": -100, "credit": 100}
 """The amount that each step adds to the database of its name."""
 DONE, UNDONE = [1_900, 2_100], [2_000, 2_000]
@@ -63,12 +57,6 @@ def book(message):
 for name in {[*CHANGES]}:
     order.step(book, name=name).undo(book)
 """
-
-
-def saga_blocks() -> set[tuple[str, str]]:
-    """Return the blocks of the page that these tests follow."""
-    headings = DIAGNOSIS, FAILS, HANGS, UNDO_HANGS, NO_WORKER, GIVE_UP
-    return {block for each in headings for step in steps_under(PAGE, each) for block in step.blocks}
 
 
 class Incident:

@@ -3,6 +3,7 @@
 - `messages`: verifies and parses the leader's requests to a participant.
 - `steps`: `Saga`, a list of Python functions.
 - `worker`: runs and recovers those functions.
+- `unfinished`: the runs that a worker knows of.
 - `backoff`: the delay before a failed one runs again.
 - `refusals`: lets a barrier abort a step, whatever the step returns.
 - `adapters`: lets the worker use either client.

@@ -18,7 +18,6 @@ from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
-from urllib.parse import quote, urlencode
 
 from raftcoord.client.aio.transactions import AsyncTrackedTransaction
 from raftcoord.client.errors import Misused
@@ -35,6 +34,7 @@ from raftcoord.client.sagas.adapters import (
 )
 from raftcoord.client.sagas.backoff import Backoff, NoBackoff, next_steps, undoes_in_order
 from raftcoord.client.sagas.messages import Message
+from raftcoord.client.sagas.unfinished import Run, Unfinished
 from raftcoord.client.sync.transactions import TrackedTransaction
 from raftcoord.client.transactions import (
     DROPPED,
@@ -147,7 +147,6 @@ class SagaWorker:
         self._stop = adapter.new_event()
         self._jobs: dict[int, Any] = {}
         self._left = left
-        self._backoffs: dict[int, Backoff] = {}
         self._late_results: dict[tuple[int, str], Any] = {}
 
     async def start(self, new: NewRun) -> Tracked:
@@ -189,10 +188,11 @@ class SagaWorker:
         """Continue all unfinished sagas; see `Saga.work`."""
         if stop is not None:
             self._stop = stop
+        unfinished = Unfinished(self._prefix, partial(NoBackoff if once else Backoff, self._steps))
         try:
             while not self._stop.is_set():
                 try:
-                    await self._start_due(concurrency, once=once)
+                    await self._start_due(unfinished, concurrency)
                 except RaftcoordError as error:
                     if (
                         not once
@@ -213,34 +213,21 @@ class SagaWorker:
                 job.cancel()
             await self._join(keep=0)
 
-    async def _start_due(self, concurrency: int, *, once: bool) -> None:
-        views = await self.adapter.request(self._list_unfinished())
-        create = NoBackoff if once else Backoff
-        self._backoffs = {
-            number: self._backoffs.get(number) or create(self._steps) for number in views
-        }
+    async def _start_due(self, unfinished: Unfinished, concurrency: int) -> None:
         await self._join(keep=concurrency)
+        is_full = unfinished.needs_full_list()
+        fetch = unfinished.fetch(self.adapter.connection, is_full=is_full)
+        views = await self.adapter.request(fetch)
+        unfinished.merge(views, self._jobs, is_full=is_full)
         for number, name in self._late_results.copy():  # the jobs' threads change the original
-            if number not in views and number not in self._jobs:
+            if number not in unfinished.runs and number not in self._jobs:
                 del self._late_results[number, name]
-        for number, backoff in self._backoffs.items():
-            if number not in self._jobs and not backoff.remaining(views[number]):
+        for number, run in unfinished.runs.items():
+            if number not in self._jobs and run.due <= now():
                 await self._join(keep=concurrency - 1)
                 if self._stop.is_set():
                     return
-                job = self._recover(self._attach(views[number]), backoff)
-                self._jobs[number] = self.adapter.spawn(job)
-
-    async def _list_unfinished(self) -> dict[int, dict[str, Any]]:
-        views = {}
-        for state in ("open", "undoing", "committed"):
-            query = {"state": state, "prefix": self._prefix, "after": 0}
-            while query["after"] is not None:
-                target = f"/v1/transactions?{urlencode(query, quote_via=quote)}"
-                page = (await self.adapter.connection.request("GET", target)).value
-                views.update({view["id"]: view for view in page["transactions"]})
-                query["after"] = page["next"]
-        return {number: view for number, view in views.items() if view.get("ask") == "in_order"}
+                self._jobs[number] = self.adapter.spawn(self._recover(run))
 
     async def _join(self, keep: int) -> None:
         """Remove the completed jobs, and wait until at most `keep` are left."""
@@ -252,7 +239,9 @@ class SagaWorker:
                 return
             await self.adapter.wait_for_any(self._jobs.values())
 
-    async def _recover(self, saga: Tracked, backoff: Backoff) -> None:
+    async def _recover(self, run: Run) -> None:
+        saga = self._attach(run.view)
+        backoff = run.backoff
         try:
             await self._attempt(saga, backoff)
         except RaftcoordError as error:
@@ -260,6 +249,7 @@ class SagaWorker:
             for name in next_steps(saga._view):
                 if not backoff.remaining_for(saga._view, name):
                     backoff.failed(saga._view, name)
+        run.update(saga._view)
 
     # One attempt.
 

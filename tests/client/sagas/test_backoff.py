@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftcoord.client import Client, Forbidden, Message, Saga, StepRefused, TrackedTransaction
-from raftcoord.client.sagas import adapters, backoff, worker
+from raftcoord.client.sagas import adapters, backoff, unfinished, worker
 from raftcoord.commands import COUNTED_FAILURES
 from tests.client.harness import InspectedCluster
 
@@ -103,7 +103,7 @@ def clock(cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch) -> Clock:
     monkeypatch.setattr(adapters.BlockingAdapter, "new_event", lambda _: stop)
     monkeypatch.setattr(adapters.BlockingAdapter, "spawn", run_job)
     monkeypatch.setattr(backoff, "jitter", SimpleNamespace(uniform=max))
-    for module in (worker, backoff):
+    for module in (worker, backoff, unfinished):
         monkeypatch.setattr(module, "now", lambda: made.time)
     return made
 

@@ -13,6 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 from sqlalchemy import text
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from raftcoord.client import Message
 from raftcoord.contrib import sql
@@ -51,6 +52,26 @@ AUTOCOMMIT = (
     *(f"sqlite {each}autocommit" for each in ("", "session ", "async ", "async session ")),
 )
 """Further cases, in autocommit mode."""
+ASYNC_ON_SERVERS = (
+    *(
+        f"postgres {driver} {wrapper}"
+        for driver in ("asyncpg", "psycopg_async")
+        for wrapper in ("", "session", "connection")
+    ),
+    "postgres asyncpg session autocommit",
+    *("mysql asyncmy", "mariadb asyncmy session", "mariadb aiomysql"),
+    *("mysql aiomysql connection", "mariadb aiomysql session autocommit"),
+)
+"""The asynchronous drivers of the servers, bare and through SQLAlchemy."""
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Effect(Base):
+    __tablename__ = "effects"
+    action: Mapped[str] = mapped_column(primary_key=True)
 
 
 def insert(action: str) -> str:

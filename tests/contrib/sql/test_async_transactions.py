@@ -20,8 +20,7 @@ from tests.contrib.helpers import absent_standby
 from tests.contrib.sql.banks import WITHDRAWAL
 from tests.contrib.sql.databases import on, through
 from tests.contrib.sql.pools import Pool, serve, transaction
-from tests.contrib.sql.programs import MAIL, count_rows, effects
-from tests.contrib.sql.test_cancellation import ON_SERVERS, Effect
+from tests.contrib.sql.programs import ASYNC_ON_SERVERS, MAIL, Effect, count_rows, effects
 
 pytestmark = pytest.mark.usefixtures("tables")
 each_driver = through(
@@ -44,7 +43,7 @@ def run(database, variant, raftcoord_cluster):
     return run
 
 
-@through(*ON_SERVERS)
+@through(*ASYNC_ON_SERVERS)
 def test_a_part_commits_or_rolls_back_with_its_fence_and_message(bank, run):
     async def work(client, db):
         async def withdraw():

@@ -8,32 +8,21 @@ import asyncpg
 import pytest
 from msgspec.structs import replace
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from raftcoord.contrib import sql
 from tests.contrib.sql.databases import execute, through
-from tests.contrib.sql.programs import DO, MAIL, Program, count_rows, effects, insert
-
-pytestmark = pytest.mark.usefixtures("tables")
-ON_SERVERS = (
-    *(
-        f"postgres {driver} {wrapper}"
-        for driver in ("asyncpg", "psycopg_async")
-        for wrapper in ("", "session", "connection")
-    ),
-    "postgres asyncpg session autocommit",
-    *("mysql asyncmy", "mariadb asyncmy session", "mariadb aiomysql"),
-    *("mysql aiomysql connection", "mariadb aiomysql session autocommit"),
+from tests.contrib.sql.programs import (
+    ASYNC_ON_SERVERS,
+    DO,
+    MAIL,
+    Effect,
+    Program,
+    count_rows,
+    effects,
+    insert,
 )
 
-
-class Base(DeclarativeBase):
-    pass
-
-
-class Effect(Base):
-    __tablename__ = "effects"
-    action: Mapped[str] = mapped_column(primary_key=True)
+pytestmark = pytest.mark.usefixtures("tables")
 
 
 @asynccontextmanager
@@ -73,7 +62,7 @@ class CancelledAt:
                 resume, value = self._coroutine.throw, error
 
 
-@through(*ON_SERVERS)
+@through(*ASYNC_ON_SERVERS)
 def test_a_timeout_during_a_statement_raises_timeout_error(database, variant):
     async def main():
         async with pool(database, variant) as connect:
@@ -93,7 +82,7 @@ def test_a_timeout_during_a_statement_raises_timeout_error(database, variant):
     assert effects(database) == ["locked"]
 
 
-@through(*ON_SERVERS, "sqlite aiosqlite", "sqlite aiosqlite session")
+@through(*ASYNC_ON_SERVERS, "sqlite aiosqlite", "sqlite aiosqlite session")
 @pytest.mark.parametrize(("refuses", "times"), [(False, 1), (True, 2)])
 def test_cancellation_at_every_await(database, variant, refuses, times):
     """The request is then repeated on the same pool, and takes effect once."""
@@ -132,7 +121,7 @@ def test_cancellation_at_every_await(database, variant, refuses, times):
     assert count_rows(database, "outbox") == len(done)
 
 
-@through(*ON_SERVERS)
+@through(*ASYNC_ON_SERVERS)
 def test_a_lost_connection_does_not_replace_the_exception_of_the_block(database, variant):
     kill = "kill connection_id()"
     if database.kind == "postgres":
