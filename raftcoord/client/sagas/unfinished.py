@@ -1,6 +1,6 @@
 """The unfinished runs of one saga, as a worker knows them.
 
-Only a full list shows that a run has timed out, lost its worker, or was told to retry. But during an
+Only a full list shows that a run has timed out, or that an operator wants it retried. But during an
 outage of a step's service, thousands of runs wait, and listing them each second would double the
 cost of every other run. So a worker lists a bounded number of runs per second on average. In
 between, it asks only for new ones, and computes when the others are due.
