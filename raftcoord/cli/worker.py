@@ -8,6 +8,7 @@ import os
 import signal
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -27,6 +28,8 @@ from raftcoord.errors import RaftcoordError
 
 STOP_TIMEOUT: Final = 25.0
 """Seconds. It is below the 30 after which Kubernetes kills a pod by default."""
+ECHO: Final = 0.5
+"""Seconds in which the same signal counts once. `timeout` sends it to its child and its group."""
 STEPS_INTERRUPTED: Final = 1
 
 
@@ -61,7 +64,8 @@ def worker(
     After a signal, no further step starts, and the running ones may finish. A second signal ends
     the worker at once. Other workers repeat an interrupted step after the saga's ttl.
 
-    Exit status 0 after an orderly stop, and 1 if a step outlasted --stop-timeout.
+    Exit status 0 after an orderly stop, and 1 if a step outlasted --stop-timeout or called
+    sys.exit().
     """
     # The steps' own clients must reach the same cluster.
     os.environ[addresses.NODES] = nodes
@@ -73,11 +77,19 @@ def worker(
     stop.take_signals()  # an import may have replaced the handlers
     # It has no effect if the program has configured logging.
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    # By default, Django's LOGGING disables the loggers that existed before it was applied.
+    for logger_name in list(logging.root.manager.loggerDict):
+        if logger_name.startswith("raftcoord"):
+            logging.getLogger(logger_name).disabled = False
     try:
         warn(f"the worker runs {', '.join(dict.fromkeys(names))}")
         _work(sagas, concurrency, stop, nodes=nodes, ca=ca)
     except RaftcoordError as error:
         fail(error)
+    except SystemExit:  # with the step's own status, it could pass for an orderly stop
+        traceback.print_exc()
+        warn("a step has called sys.exit(), which ends its worker: raise an exception instead")
+        sys.exit(STEPS_INTERRUPTED)
 
 
 def _load_all(names: tuple[str, ...]) -> list[Saga]:
@@ -128,16 +140,22 @@ class _Stop:
     def __init__(self, timeout: float) -> None:
         self.requested = waits.new_event()
         self._timeout = timeout
-        self._has_signal = False
+        self._first: tuple[int, float] | None = None
+        """The first signal, and its time."""
+        if hasattr(os, "register_at_fork"):  # a step's `multiprocessing` ends children by SIGTERM
+            os.register_at_fork(after_in_child=_reset_signals)
 
     def take_signals(self) -> None:
         for number in signal.SIGTERM, signal.SIGINT:
             signal.signal(number, self._on_signal)
 
     def _on_signal(self, number: int, frame: object) -> None:
-        if self._has_signal:
+        if self._first is not None:
+            first, at = self._first
+            if number == first and time.monotonic() < at + ECHO:
+                return
             _exit("a second signal ends the worker", 128 + number)
-        self._has_signal = True
+        self._first = number, time.monotonic()
         # In a thread: the handler may have interrupted a holder of the event's lock.
         threads.start("raftcoord-stop", self.request)
 
@@ -151,6 +169,11 @@ class _Stop:
         timer = threading.Timer(self._timeout, _exit, (text, STEPS_INTERRUPTED))
         timer.daemon = True
         timer.start()
+
+
+def _reset_signals() -> None:
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def _exit(reason: str, status: int) -> NoReturn:

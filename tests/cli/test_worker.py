@@ -16,7 +16,7 @@ from tests.project.runner import ROOT
 __all__ = ["raftcoord_client", "raftcoord_cluster"]
 pytestmark = pytest.mark.slow
 APP = """
-import asyncio, pathlib, sys, time
+import asyncio, multiprocessing, pathlib, signal, sys, time
 from raftcoord.client import Saga
 
 plain, coroutines, empty = Saga("plain"), Saga("coroutines"), Saga("empty")
@@ -26,7 +26,10 @@ def block(message):
     pathlib.Path("plain").touch()
     while not pathlib.Path("go").exists():
         time.sleep(0.01)
-    return "django" in sys.modules
+    with multiprocessing.get_context("fork").Pool(1) as pool:  # its end sends SIGTERM
+        pool.apply(int)
+        handler = pool.apply(signal.getsignal, [signal.SIGTERM])
+    return ["django" in sys.modules, handler == signal.SIG_DFL]
 
 @coroutines.step(name="first")
 async def suspend(message):
@@ -36,6 +39,17 @@ async def suspend(message):
 
 for saga in plain, coroutines:
     saga.step(lambda message: None, name="second")
+"""
+EXITING_APP = """
+import logging.config, sys
+from raftcoord.client import Saga
+
+logging.config.dictConfig({"version": 1})
+plain, errors = Saga("plain"), [SystemExit(0), KeyError()]
+
+@plain.step
+def first(message):
+    raise errors.pop()
 """
 
 
@@ -90,12 +104,13 @@ def await_steps(folder):
 def test_a_signal_lets_the_running_steps_finish(start, runs, tmp_path, raftcoord_client, number):
     worker = start("app:plain", "app:coroutines")
     await_steps(tmp_path)
+    worker.process.send_signal(number)  # `timeout` sends each signal twice
     worker.stop(number)
     (tmp_path / "go").touch()
     assert worker.process.wait(60) == 0, worker.log()
     states = [raftcoord_client.transaction_state(run.id) for run in runs]
     assert [state["step"] for state in states] == ["second"] * 2
-    assert states[0]["participants"]["first"]["result"] is False, "Django is not imported"
+    assert states[0]["participants"]["first"]["result"] == [False, True]
     start("app:plain", "app:coroutines", "--concurrency", "1")
     assert [run.wait(60) for run in runs] == ["commit"] * 2
 
@@ -131,6 +146,16 @@ def test_a_wrong_name_fails_at_once(start, name, cause):
     assert worker.process.wait(60) == 64
     assert cause in worker.log()
     assert "Traceback" not in worker.log()
+
+
+def test_a_step_is_logged_despite_djangos_settings_and_its_exit_is_no_orderly_stop(
+    start, runs, tmp_path
+):
+    (tmp_path / "app.py").write_text(EXITING_APP)
+    worker = start("app:plain")
+    assert worker.process.wait(60) == 1
+    assert "step first of steps/plain/" in worker.log()
+    assert "a step has called sys.exit()" in worker.log()
 
 
 def test_an_outage_does_not_end_the_worker(start, runs, tmp_path, raftcoord_cluster):

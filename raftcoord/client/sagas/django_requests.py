@@ -36,8 +36,18 @@ async def own_thread() -> AsyncIterator[None]:
         yield
         return
     asgiref = import_module("asgiref.sync")
-    async with asgiref.ThreadSensitiveContext():
+    async with asgiref.ThreadSensitiveContext() as context:
+        # In an ASGI request or under `async_to_sync`, as in a test, the thread stays the caller's.
+        has_caller = getattr(asgiref.AsyncToSync.executors, "current", None) is not None
+        is_own = context.token is not None and not has_caller
         try:
             yield
         finally:
-            await asgiref.sync_to_async(close_connections)()
+            if is_own:
+                await asgiref.sync_to_async(close_connections)()
+
+
+async def await_thread() -> None:
+    """Wait until Django's thread has ended the call of a cancelled step, which goes on there."""
+    if _is_used():
+        await import_module("asgiref.sync").sync_to_async(lambda: None)()

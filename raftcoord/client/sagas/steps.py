@@ -57,7 +57,9 @@ class Saga:
             have one. Workers find only the runs with their own prefix.
         attempt_timeout: seconds for each call of a step or an undo in this process; by default no
             limit. A coroutine is then cancelled and retried. A plain function cannot be
-            interrupted, so it is only logged, and reported by the cluster's health.
+            interrupted, so it is only logged, and reported by the cluster's health. A thread that a
+            cancelled coroutine has started runs on, and can overlap with the retry. Only that of
+            Django's `sync_to_async` is awaited.
 
     A run keeps the options that it began with. Their defaults are in `StepOptions`.
     """
@@ -244,7 +246,7 @@ class Saga:
             once: attempt each unfinished run once, even if its retry is not due, and return.
             stop: once it is set, no further step or undo starts, and the call returns when the
                 running ones have ended. Other workers continue their runs. A cancellation instead
-                interrupts the running coroutines.
+                interrupts the running coroutines, but waits for their calls in Django's threads.
         """
         if type(concurrency) is not int or concurrency < 1:
             text = f"concurrency is {concurrency!r}; allowed: 1 or more"

@@ -24,7 +24,7 @@ from raftcoord.client.errors import Misused
 from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.options import LockOptions, TrackedOptions
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.sagas import refusals
+from raftcoord.client.sagas import django_requests, refusals
 from raftcoord.client.sagas.adapters import (
     AsyncAdapter,
     BlockingAdapter,
@@ -344,9 +344,12 @@ class SagaWorker:
     async def _finish(self, saga: Tracked, grant: BaseGrant, backoff: Backoff) -> None:
         """Acknowledge the decision for each step, after its undo if the saga is aborted."""
         pending = [name for name, one in saga._view["participants"].items() if not one["acked"]]
+        # A result that only this process has must reach its undo, even if the worker is stopping.
+        late = {name for name in pending if (saga.id, name) in self._late_results}
         for name in reversed(pending):
-            if saga.decision != "commit" and self._stop.is_set():
+            if saga.decision != "commit" and self._stop.is_set() and not late:
                 break
+            late.discard(name)
             is_due = grant.remaining() and backoff.may_run(saga._view, name)
             began = now()
             is_applied = is_due and (
@@ -392,8 +395,11 @@ class SagaWorker:
         try:
             return await self.adapter.call(function, message, limit)
         except TimeoutError as error:
-            if error.args or now() - began < limit / 2:  # the function's own
+            if (
+                isinstance(self.adapter, BlockingAdapter) or error.args or now() - began < limit / 2
+            ):  # the function's own
                 raise
+            await django_requests.await_thread()  # the run's lock must last as long as its work
             raise TimeoutError(text) from error
         finally:
             warning.cancel()

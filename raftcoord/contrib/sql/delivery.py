@@ -39,6 +39,7 @@ MAX_POLL: Final = 10.0
 RETRY: Final = 5.0
 """Seconds until a rejected row is tried again."""
 
+_OTHER_RUN: Final = "the row is not retried, so delete it: "
 _MAY_HAVE_RUN: Final = (
     "the saga may have run and been forgotten since recovery last tried to begin it: if it did not"
     " run, set began to null in {table}, otherwise delete the row"
@@ -87,6 +88,8 @@ def _advance(
 
 def _submit(client: Client, records: Records, row: ClaimedRow) -> Sent | None:
     """Pass a row to the cluster. Return None if that rejects it, or another process was faster."""
+    if (row.error or "").startswith(_OTHER_RUN):
+        return None  # after that run's retention, a retry would begin a second one
     request = json.loads(row.arguments)
     try:
         if row.kind == "message":
@@ -96,7 +99,8 @@ def _submit(client: Client, records: Records, row: ClaimedRow) -> Sent | None:
         else:
             raise Malformed(f"a newer version has added this {row.kind}: upgrade the recovery")
     except REJECTIONS as error:
-        row.error = reason(error)
+        is_final = row.kind == "run" and isinstance(error, TransactionExists)
+        row.error = f"{_OTHER_RUN}{reason(error)}" if is_final else reason(error)
     if row.transaction is None:
         return None
     row.error, row.age, row.is_done = None, 0, row.order is None

@@ -25,6 +25,8 @@ WAITED: Final = 10_000
 """Milliseconds after which a due run is left to workers. `Saga.run` polls at least every 5 s."""
 MAX_SAGAS: Final = 10_000
 """Sagas whose workers are remembered; the least recently active one is dropped."""
+REPEATED_TAKES: Final = 3
+"""Holders in a row that end no function, from which on the run is taken to kill its workers."""
 SHORTEST_BACKOFF: Final = 0.75
 """Fraction of an interval that a worker's jitter leaves at least."""
 TRANSACTION_CHANGES: Final = frozenset(
@@ -42,11 +44,15 @@ class _Times:
         changed: its last vote, decision, acknowledgement or release.
         advanced: the last end of a step or an undo that succeeded or refused.
         due: when it had become due for its current holder.
+        takes: grants of its lock, while it was due, since a function last ended.
+        first_take: the first of those.
     """
 
     changed: int
     advanced: int
     due: int
+    takes: int = 0
+    first_take: int = 0
 
 
 class Execution(NamedTuple):
@@ -96,6 +102,7 @@ class SagaRuns:
         times.changed = self._entry_time()
         if not (is_decision and record.reason in _OUTSIDE_ABORTS):
             times.advanced = times.changed
+            times.takes = 0
 
     def _lock_changed(self, name: str, *, is_grant: bool) -> None:
         prefix = name.rstrip("0123456789")
@@ -109,7 +116,13 @@ class SagaRuns:
         if not is_grant:
             times.changed = now
             return
-        times.due = min(self.due(number, record)[0], now)
+        due, _ = self.due(number, record)
+        times.due = min(due, now)
+        if due <= now and self.grant(number, [prefix]) is not None:
+            if not self._has_takes(number, record, times):
+                times.takes = 0
+                times.first_take = now
+            times.takes += 1
         if now - times.due >= WAITED and self.grant(number, [prefix]) is not None:
             self._served.pop(prefix, None)
             self._served[prefix] = now
@@ -168,6 +181,17 @@ class SagaRuns:
         )
         # `work(once=True)` ignores the backoff, so it may execute a step that is not due.
         return Execution(next(due, next(iter(backoffs), "")), began, times.due)
+
+    def repeated_since(self, number: int, record: Transaction) -> int | None:
+        """Return since when one holder after another has ended no function of a run, or None."""
+        times = self._times_of(number)
+        is_repeated = times.takes >= REPEATED_TAKES and self._has_takes(number, record, times)
+        return times.first_take if is_repeated else None
+
+    def _has_takes(self, number: int, record: Transaction, times: _Times) -> bool:
+        """Return whether no function has succeeded or failed since `first_take`."""
+        failures = (self._backoff(number, record, name)[0] for name in self._next(number, record))
+        return times.takes > 0 and max(failures, default=0) < times.first_take
 
     def _times_of(self, number: int) -> _Times:
         if (times := self._times.get(number)) is not None:

@@ -67,6 +67,21 @@ def test_a_stop_finishes_the_running_function_and_starts_no_other(
     assert (order.calls, first.wait(0, until="finished") is not None) == (after, True)
 
 
+def test_a_stopping_worker_still_passes_a_late_result_to_its_undo(raftcoord_client):
+    stop = threading.Event()
+    refunded = []
+
+    def charge(message):
+        run.rollback()
+        stop.set()
+        return "charge 1"
+
+    order = Order(b=[charge], B=[lambda message: refunded.append(message.results["b"])])
+    run = order.start(raftcoord_client)
+    order.work(raftcoord_client, stop=stop)
+    assert (refunded, "X" in order.calls) == (["charge 1"], False)
+
+
 def test_a_stop_lets_a_coroutine_finish(raftcoord_cluster):
     saga = Saga("order")
     calls = []

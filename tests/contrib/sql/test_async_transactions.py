@@ -128,6 +128,19 @@ def test_a_hook_sets_the_tenant_of_a_session_that_belongs_to_the_task(database, 
     assert effects(database) == ["north"]
 
 
+@through("postgres asyncpg session")
+def test_a_second_block_reads_an_object_of_the_first_again(database, run):
+    async def work(client, db):
+        async with transaction(client, east=db):
+            db.connection.add(first := Effect(action="a"))
+        async with transaction(client, east=db):
+            assert await db.connection.get(Effect, "a") is first
+            first.action += "b"
+
+    run(work)
+    assert effects(database) == ["ab"]
+
+
 @each_driver
 def test_the_timeout_ends_a_wait_for_a_row(bank, run, monkeypatch):
     monkeypatch.setattr(blockers, "MIN_AGE", 0.0)

@@ -225,6 +225,7 @@ def test_a_second_transaction_on_a_session_loses_no_update(
             first.balance -= 1
         database.do("update accounts set balance = balance + 50 where id = 1")
         second.balance = 7
+        first.id = 1  # it counts as changed, but its balance is stale
         with sql.transaction(raftcoord_client, {"bank": session}):
             session.get_one(Account, 1).balance -= 1
     assert (accounts(database), first.balance) == ([(1, 148), (2, 7)], 148)

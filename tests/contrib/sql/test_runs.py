@@ -1,13 +1,15 @@
 """A `Saga` in the outbox, and Django's connections in its workers."""
 
 import asyncio
+from contextlib import suppress
 from importlib import import_module
 
 import pytest
 
-from raftcoord.client import AsyncClient, Malformed, Saga
+from raftcoord.client import AsyncClient, LockTimeout, Malformed, Saga
 from raftcoord.contrib import sql
 from tests.client.sagas.helpers import Order
+from tests.cluster.harness import wait_for
 from tests.contrib.sql.databases import execute, on
 from tests.contrib.sql.programs import MAIL, run
 
@@ -30,13 +32,29 @@ def test_a_run_begins_only_if_its_row_commits_and_only_once(database, raftcoord_
 
 
 @on("sqlite")
-def test_a_key_finds_the_run_of_other_steps_but_not_of_other_data(database, raftcoord_client):
+def test_a_key_finds_the_run_of_other_steps_but_not_of_other_data(
+    database, raftcoord_client, raftcoord_cluster
+):
     db = database.connect()
     first = Order("xb").start(raftcoord_client, {"n": 1}, key="42")
     for meta in {"n": 1}, {"n": 2}:
         run(database, "async session", lambda session, meta=meta: add(session, meta))
     found = [(part.outcome, part.transaction) for part in sql.recover(raftcoord_client, db)]
     assert found == [("sent", first.id), ("rejected", 0)]
+    Order("xb").work(raftcoord_client, once=True)
+    raftcoord_cluster.advance(7_200)  # the key is free again
+    database.do("update raftcoord_outbox set due = at")
+    assert [part.outcome for part in sql.recover(raftcoord_client, db)] == ["rejected"]
+
+
+@on("sqlite")
+def test_an_old_attempt_is_found_by_the_key_of_its_run(database, raftcoord_client):
+    db = database.connect()
+    sql.saga(db, Order(), key="42")
+    db.commit()
+    begun = Order().start(raftcoord_client, key="42")
+    database.do("update raftcoord_outbox set began = at - 3000")
+    assert [part.transaction for part in sql.recover(raftcoord_client, db)] == [begun.id]
 
 
 async def add(session, meta):
@@ -81,7 +99,51 @@ def test_a_worker_closes_djangos_connection_after_each_run(
         asyncio.run(work())
     else:
         saga.work(raftcoord_client, once=True)
-    assert [each.closed for each in used] == [True] * 3
+    assert [each.closed for each in set(used)] == [True] * 3
     if not is_async:
         saga.run(raftcoord_client)
         assert (used[-1], used[-1].closed) == (callers.connection, False)
+
+
+@on("sqlite")
+def test_an_asynchronous_worker_under_async_to_sync_leaves_the_callers_connection(
+    database, raftcoord_client, raftcoord_cluster
+):
+    """Django runs an `async def` test that way, inside the test's transaction."""
+    django = database.connect("django")
+    asgiref = import_module("asgiref.sync")
+    saga = Saga("order")
+    saga.step(asgiref.sync_to_async(lambda _: execute(django, "select 1")), name="query")
+
+    async def work():
+        async with AsyncClient(raftcoord_cluster.address) as client:
+            await saga.work(client, once=True)
+
+    started = saga.start(raftcoord_client)
+    asgiref.async_to_sync(work)()
+    assert (started.wait(0), django.connection is not None) == ("commit", True)
+
+
+@on("sqlite")
+def test_a_run_stays_locked_while_djangos_thread_outlasts_the_attempt_timeout(
+    database, raftcoord_client, raftcoord_cluster, caplog
+):
+    database.connect("django")
+    saga = Saga("order", attempt_timeout=0.05)
+    seen = []
+
+    def hang(message):
+        wait_for(lambda: "exceeded its attempt_timeout" in caplog.text, "the timeout")
+        with suppress(LockTimeout):
+            with raftcoord_client.lock(f"steps/order/{message.transaction}", wait=0.5):
+                seen.append("unlocked")
+        seen.append("ended")
+
+    async def work():
+        async with AsyncClient(raftcoord_cluster.address) as client:
+            await saga.work(client, once=True)
+
+    saga.step(import_module("asgiref.sync").sync_to_async(hang), name="hang")
+    saga.start(raftcoord_client)
+    asyncio.run(work())
+    assert seen == ["ended"]

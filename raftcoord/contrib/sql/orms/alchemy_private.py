@@ -85,6 +85,11 @@ def enclosing(savepoint: Any) -> Any:
     return _private(savepoint, "_previous_nested")
 
 
+def expire_alone(state: Any, session: Any) -> None:
+    """Expire an object as a commit does. `Session.expire` would drop changes of related ones."""
+    _private(state, "_expire")(state.dict, _private(session.identity_map, "_modified"))
+
+
 def intercept_ending(connection: Any, handler: Callable[[str, Callable[[], None]], None]) -> None:
     """Call `handler(verb, end)` in place of the next commit or rollback of a `Connection`.
 

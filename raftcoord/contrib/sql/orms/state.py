@@ -85,10 +85,11 @@ class Sessions:
             if session.get_transaction() in _had_block and session.expire_on_commit:
                 changed = session.dirty | session.deleted
                 for each in list(session.identity_map.values()):
+                    state = import_module("sqlalchemy").inspect(each)
                     if each not in changed:
-                        # With names, it does not cascade to objects that have changes.
-                        mapper = import_module("sqlalchemy").inspect(each).mapper
-                        session.expire(each, mapper.attrs.keys())
+                        alchemy_private.expire_alone(state, session)
+                    elif names := list(state.unmodified):
+                        session.expire(each, names)
             if session.in_transaction():
                 _had_block.add(session.get_transaction())
 

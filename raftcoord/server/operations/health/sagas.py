@@ -111,6 +111,11 @@ class _Survey:
         if record is None or not (prefixes := self._runs.prefixes(number, record)):
             return
         grant = self._runs.grant(number, prefixes)
+        since = self._runs.repeated_since(number, record)
+        if since is not None and 0 < self._max_age < (age := self._age(since)):
+            _, step = self._runs.due(number, record)
+            self._overdue.add(StalledRun(age, number, prefixes[0], step, _owner(grant)))
+            return
         if grant is None:
             due, step = self._runs.due(number, record)
             if 0 < self._max_age < (age := self._age(due)):
@@ -120,8 +125,7 @@ class _Survey:
         saga = grant.name.removesuffix(str(number))
         step, began, due = self._runs.execution(number, record, grant)
         if 0 < (_attempt_timeout(grant) or self._max_age) < (age := self._age(began)):
-            owner = SIMPLE_OWNER if grant.simple else grant.holder.owner
-            self._overdue.add(StalledRun(age, number, saga, step, owner))
+            self._overdue.add(StalledRun(age, number, saga, step, _owner(grant)))
         elif self._age(due) > self._max_age:
             self._busy.add(saga)
 
@@ -139,6 +143,12 @@ class _Survey:
 
     def _age(self, time: int) -> float:
         return (self._now - time) / 1000
+
+
+def _owner(grant: Grant | None) -> str:
+    if grant is None:
+        return "one process after another"
+    return SIMPLE_OWNER if grant.simple else grant.holder.owner
 
 
 def _attempt_timeout(grant: Grant) -> float | None:
