@@ -105,8 +105,12 @@ class AsyncAdapter:
 
     async def call(self, function: StepFunction, message: Message, timeout: float | None) -> Any:
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(timeout) as limit:
                 return ensure_finished(function, await resolve(function(message)))
+        except TimeoutError:
+            if limit.expired():  # neither an undo nor a retry may overtake the step's work
+                await django_requests.await_thread()
+            raise
         except asyncio.CancelledError as error:
             if (task := asyncio.current_task()) is not None and task.cancelling():
                 raise

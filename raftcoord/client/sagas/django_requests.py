@@ -10,6 +10,7 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from importlib import import_module
+from typing import Any
 
 _log = logging.getLogger("raftcoord.sagas")
 
@@ -18,15 +19,21 @@ def _is_used() -> bool:
     return "django.db" in sys.modules and import_module("django.conf").settings.configured
 
 
-def close_connections() -> None:
+def close_connections(*, only_broken: bool = False) -> None:
     """Close this thread's connections, or return them to their pools."""
     if not _is_used():
         return
     for connection in import_module("django.db").connections.all(initialized_only=True):
         try:
-            connection.close()
+            if not only_broken or _is_broken(connection):
+                connection.close()
         except Exception:  # noqa: BLE001  # the other connections must still be closed
             _log.exception("cannot close Django's connection %s", connection.alias)
+
+
+def _is_broken(connection: Any) -> bool:
+    is_suspect = connection.connection is not None and connection.errors_occurred
+    return bool(is_suspect and not connection.in_atomic_block and not connection.is_usable())
 
 
 @asynccontextmanager
@@ -43,8 +50,7 @@ async def own_thread() -> AsyncIterator[None]:
         try:
             yield
         finally:
-            if is_own:
-                await asgiref.sync_to_async(close_connections)()
+            await asgiref.sync_to_async(close_connections)(only_broken=not is_own)
 
 
 async def await_thread() -> None:

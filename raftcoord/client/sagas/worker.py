@@ -24,7 +24,7 @@ from raftcoord.client.errors import Misused
 from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.options import LockOptions, TrackedOptions
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.sagas import django_requests, refusals
+from raftcoord.client.sagas import refusals
 from raftcoord.client.sagas.adapters import (
     AsyncAdapter,
     BlockingAdapter,
@@ -399,7 +399,6 @@ class SagaWorker:
                 isinstance(self.adapter, BlockingAdapter) or error.args or now() - began < limit / 2
             ):  # the function's own
                 raise
-            await django_requests.await_thread()  # the run's lock must last as long as its work
             raise TimeoutError(text) from error
         finally:
             warning.cancel()

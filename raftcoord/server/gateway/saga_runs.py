@@ -25,8 +25,8 @@ WAITED: Final = 10_000
 """Milliseconds after which a due run is left to workers. `Saga.run` polls at least every 5 s."""
 MAX_SAGAS: Final = 10_000
 """Sagas whose workers are remembered; the least recently active one is dropped."""
-REPEATED_TAKES: Final = 3
-"""Holders in a row that end no function, from which on the run is taken to kill its workers."""
+REPEATED_DEATHS: Final = 3
+"""Deaths of holders in one function, from which on that is presumed to be their cause."""
 SHORTEST_BACKOFF: Final = 0.75
 """Fraction of an interval that a worker's jitter leaves at least."""
 TRANSACTION_CHANGES: Final = frozenset(
@@ -44,15 +44,15 @@ class _Times:
         changed: its last vote, decision, acknowledgement or release.
         advanced: the last end of a step or an undo that succeeded or refused.
         due: when it had become due for its current holder.
-        takes: grants of its lock, while it was due, since a function last ended.
-        first_take: the first of those.
+        deaths: holders that have lost its lock without a release, since a function last ended.
+        first_death: the first of those.
     """
 
     changed: int
     advanced: int
     due: int
-    takes: int = 0
-    first_take: int = 0
+    deaths: int = 0
+    first_death: int = 0
 
 
 class Execution(NamedTuple):
@@ -91,7 +91,7 @@ class SagaRuns:
             is_decision = event.kind == "transaction.decided"
             self._transaction_changed(int(event.key), is_decision=is_decision)
         else:
-            self._lock_changed(event.key, is_grant=event.kind == "lock.granted")
+            self._lock_changed(event)
 
     def _transaction_changed(self, number: int, *, is_decision: bool) -> None:
         record = self._machine.transactions.table.get(number)
@@ -102,9 +102,10 @@ class SagaRuns:
         times.changed = self._entry_time()
         if not (is_decision and record.reason in _OUTSIDE_ABORTS):
             times.advanced = times.changed
-            times.takes = 0
+            times.deaths = 0
 
-    def _lock_changed(self, name: str, *, is_grant: bool) -> None:
+    def _lock_changed(self, event: Event) -> None:
+        name = event.key
         prefix = name.rstrip("0123456789")
         if prefix == name:
             return
@@ -113,16 +114,15 @@ class SagaRuns:
         if record is None or prefix not in self.prefixes(number, record):
             return
         times = self._times[number] = self._times_of(number)
-        if not is_grant:
+        if event.kind != "lock.granted":
             times.changed = now
+            if event.data.reason != "released":
+                if not self._has_deaths(number, record, times):
+                    times.deaths = 0
+                    times.first_death = now
+                times.deaths += 1
             return
-        due, _ = self.due(number, record)
-        times.due = min(due, now)
-        if due <= now and self.grant(number, [prefix]) is not None:
-            if not self._has_takes(number, record, times):
-                times.takes = 0
-                times.first_take = now
-            times.takes += 1
+        times.due = min(self.due(number, record)[0], now)
         if now - times.due >= WAITED and self.grant(number, [prefix]) is not None:
             self._served.pop(prefix, None)
             self._served[prefix] = now
@@ -183,15 +183,15 @@ class SagaRuns:
         return Execution(next(due, next(iter(backoffs), "")), began, times.due)
 
     def repeated_since(self, number: int, record: Transaction) -> int | None:
-        """Return since when one holder after another has ended no function of a run, or None."""
+        """Return since when one holder after another has died in a run's function, or None."""
         times = self._times_of(number)
-        is_repeated = times.takes >= REPEATED_TAKES and self._has_takes(number, record, times)
-        return times.first_take if is_repeated else None
+        is_repeated = times.deaths >= REPEATED_DEATHS and self._has_deaths(number, record, times)
+        return times.first_death if is_repeated else None
 
-    def _has_takes(self, number: int, record: Transaction, times: _Times) -> bool:
-        """Return whether no function has succeeded or failed since `first_take`."""
+    def _has_deaths(self, number: int, record: Transaction, times: _Times) -> bool:
+        """Return whether no function has succeeded or failed since `first_death`."""
         failures = (self._backoff(number, record, name)[0] for name in self._next(number, record))
-        return times.takes > 0 and max(failures, default=0) < times.first_take
+        return times.deaths > 0 and max(failures, default=0) < times.first_death
 
     def _times_of(self, number: int) -> _Times:
         if (times := self._times.get(number)) is not None:

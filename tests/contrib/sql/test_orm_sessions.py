@@ -7,13 +7,14 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from sqlalchemy import Engine, event
+from sqlalchemy import Engine, ForeignKey, event
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import (
     DeclarativeBase,
     Mapped,
     Session,
     mapped_column,
+    relationship,
     scoped_session,
     sessionmaker,
 )
@@ -229,3 +230,34 @@ def test_a_second_transaction_on_a_session_loses_no_update(
         with sql.transaction(raftcoord_client, {"bank": session}):
             session.get_one(Account, 1).balance -= 1
     assert (accounts(database), first.balance) == ([(1, 148), (2, 7)], 148)
+
+
+@on("postgres")
+def test_a_child_that_is_moved_between_two_transactions_is_no_orphan(
+    database: Database, raftcoord_client: Client
+) -> None:
+    class Family(DeclarativeBase):
+        pass
+
+    class Entry(Family):
+        __tablename__ = "entries"
+        id: Mapped[int] = mapped_column(primary_key=True)
+        ledger: Mapped[int] = mapped_column(ForeignKey("ledgers.id"))
+
+    class Ledger(Family):
+        __tablename__ = "ledgers"
+        id: Mapped[int] = mapped_column(primary_key=True)
+        entries: Mapped[list[Entry]] = relationship(cascade="all, delete-orphan")
+
+    Family.metadata.create_all(engine := database.engine())
+    with Session(engine, autoflush=False) as session:
+        with sql.transaction(raftcoord_client, {"bank": session}):
+            ledgers = [Ledger(entries=[Entry()]), Ledger(entries=[])]
+            session.add_all(ledgers)
+        for _ in range(6):  # in both directions, because the order of the flush matters
+            target = ledgers[1].entries
+            target.append(ledgers[0].entries.pop())
+            with sql.transaction(raftcoord_client, {"bank": session}):
+                pass
+            assert database.do("select ledger from entries") == [(ledgers[1].id,)]
+            ledgers.reverse()

@@ -105,8 +105,8 @@ def test_a_worker_closes_djangos_connection_after_each_run(
         assert (used[-1], used[-1].closed) == (callers.connection, False)
 
 
-@on("sqlite")
-def test_an_asynchronous_worker_under_async_to_sync_leaves_the_callers_connection(
+@on("postgres")
+def test_an_asynchronous_worker_under_async_to_sync_leaves_the_callers_working_connection(
     database, raftcoord_client, raftcoord_cluster
 ):
     """Django runs an `async def` test that way, inside the test's transaction."""
@@ -122,6 +122,11 @@ def test_an_asynchronous_worker_under_async_to_sync_leaves_the_callers_connectio
     started = saga.start(raftcoord_client)
     asgiref.async_to_sync(work)()
     assert (started.wait(0), django.connection is not None) == ("commit", True)
+    django.connection.close()  # as by a restart of the database
+    started = saga.start(raftcoord_client)
+    for _ in range(2):
+        asgiref.async_to_sync(work)()
+    assert started.wait(0) == "commit"
 
 
 @on("sqlite")

@@ -21,8 +21,8 @@ class Run:
     def _post(self, path: str, body: dict[str, Any]) -> Any:
         return request(self._client, "POST", path, body).value
 
-    def take(self, **meta: Any) -> None:
-        body = {"owner": "host-7", "ttl": 3_600, "meta": meta}
+    def take(self, ttl: float = 3_600, **meta: Any) -> None:
+        body = {"owner": "host-7", "ttl": ttl, "meta": meta}
         self._token = self._post(f"{self._lock}/acquire", body)["token"]
 
     def release(self) -> None:

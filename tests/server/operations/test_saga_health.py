@@ -102,14 +102,21 @@ def test_step_counts_from_the_grant_and_not_from_its_wait(node: Node) -> None:
 def test_step_that_kills_each_of_its_workers_is_reported(node: Node, end: Any) -> None:
     run = node.begin()
     for _ in range(3):
-        run.take()
-        assert node.after(LIMIT / 3) == {}
-        run.release()
-    assert node.after(1)[OVERDUE]["seconds"] == LIMIT + 1
+        run.take(ttl=LIMIT / 3)
+        assert node.after(LIMIT / 3 + 1) == {}
+    assert list(node.after(LIMIT / 3 + 1)) == [OVERDUE]
     run.take()
     assert node.after(1)[OVERDUE]["process"] == "host-7"
     end(run)
     assert node.after(1) == {}
+
+
+def test_workers_that_lack_a_step_and_release_its_run_are_no_problem(node: Node) -> None:
+    run = node.begin()
+    for _ in range(5):
+        run.take()
+        run.release()
+        assert node.after(LIMIT / 3) == {}
 
 
 def test_rollback_does_not_hide_a_hanging_step(node: Node) -> None:

@@ -87,7 +87,9 @@ def enclosing(savepoint: Any) -> Any:
 
 def expire_alone(state: Any, session: Any) -> None:
     """Expire an object as a commit does. `Session.expire` would drop changes of related ones."""
+    parents = _private(state, "parents")
     _private(state, "_expire")(state.dict, _private(session.identity_map, "_modified"))
+    state.parents = parents  # or a flush would take a child that has been moved for an orphan
 
 
 def intercept_ending(connection: Any, handler: Callable[[str, Callable[[], None]], None]) -> None:

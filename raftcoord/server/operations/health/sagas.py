@@ -112,7 +112,8 @@ class _Survey:
             return
         grant = self._runs.grant(number, prefixes)
         since = self._runs.repeated_since(number, record)
-        if since is not None and 0 < self._max_age < (age := self._age(since)):
+        limit = max(self._max_age, (grant and _attempt_timeout(grant)) or 0)
+        if since is not None and self._max_age > 0 and limit < (age := self._age(since)):
             _, step = self._runs.due(number, record)
             self._overdue.add(StalledRun(age, number, prefixes[0], step, _owner(grant)))
             return
