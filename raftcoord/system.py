@@ -71,6 +71,12 @@ def take_signal(blocked: Iterable[int], *, wait: bool) -> TakenSignal | None:
     raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
 
 
+def call_in_forked_children(function: Callable[[], object]) -> None:
+    """Call a function in the child of each later fork."""
+    if not WINDOWS:
+        os.register_at_fork(after_in_child=function)
+
+
 def guard_forks(before: Callable[[], object], after: Callable[[], object]) -> None:
     """Call `before` ahead of each fork, and `after` in both processes. Windows cannot fork."""
     if not WINDOWS:

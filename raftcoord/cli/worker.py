@@ -25,6 +25,7 @@ from raftcoord.client.runtime import threads, waits
 from raftcoord.client.sagas.steps import needs_async_client
 from raftcoord.client.transport import addresses
 from raftcoord.errors import RaftcoordError
+from raftcoord.system import call_in_forked_children
 
 STOP_TIMEOUT: Final = 25.0
 """Seconds. It is below the 30 after which Kubernetes kills a pod by default."""
@@ -142,8 +143,7 @@ class _Stop:
         self._timeout = timeout
         self._first: tuple[int, float] | None = None
         """The first signal, and its time."""
-        if hasattr(os, "register_at_fork"):  # a step's `multiprocessing` ends children by SIGTERM
-            os.register_at_fork(after_in_child=_reset_signals)
+        call_in_forked_children(_reset_signals)  # `multiprocessing` ends them by SIGTERM
 
     def take_signals(self) -> None:
         for number in signal.SIGTERM, signal.SIGINT:
