@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import copy
+import select
 import selectors
 import shutil
 import socket
 import tempfile
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -16,6 +18,15 @@ from pathlib import Path
 from tests.contrib.sql.databases import Database
 
 POSTGRES_SOCKET = ".s.PGSQL.5432"
+
+
+def _has_hung_up(client: socket.socket) -> bool:
+    """Return whether the client has closed a connection that the proxy is still reading."""
+    with suppress(ValueError):  # the proxy has closed it too
+        poll = select.poll()
+        poll.register(client, select.POLLHUP)
+        return bool(poll.poll(0))
+    return False
 
 
 class Cutter:
@@ -61,6 +72,11 @@ class Cutter:
         Args:
             is_executed: lose the server's response, instead of the statement.
         """
+        # The goodbye of a connection that was closed just now must not count as a statement.
+        deadline = time.monotonic() + 60
+        while any(map(_has_hung_up, self._clients.copy())):
+            assert time.monotonic() < deadline
+            time.sleep(0.001)
         self.has_cut = False
         self._is_executed = is_executed
         self._left = number
