@@ -31,6 +31,7 @@ STOP_TIMEOUT: Final = 25.0
 """Seconds. It is below the 30 after which Kubernetes kills a pod by default."""
 ECHO: Final = 0.5
 """Seconds in which the same signal counts once. `timeout` sends it to its child and its group."""
+SIGNAL_POLL: Final = 0.2
 STEPS_INTERRUPTED: Final = 1
 
 
@@ -141,6 +142,7 @@ class _Stop:
     def __init__(self, timeout: float) -> None:
         self.requested = waits.new_event()
         self._timeout = timeout
+        self._lock = threading.Lock()
         self._first: tuple[int, float] | None = None
         """The first signal, and its time."""
         call_in_forked_children(_reset_signals)  # `multiprocessing` ends them by SIGTERM
@@ -161,14 +163,18 @@ class _Stop:
 
     def request(self) -> None:
         """Stop the workers, and end the process if they outlast the timeout."""
-        if self.requested.is_set():
-            return
-        self.requested.set()
-        warn(f"stopping; the running steps get {self._timeout:g} s")
-        text = f"steps or requests were still running after {self._timeout:g} s (--stop-timeout)"
-        timer = threading.Timer(self._timeout, _exit, (text, STEPS_INTERRUPTED))
-        timer.daemon = True
-        timer.start()
+        # An idle worker ends at once. It calls this too, and so waits for the message.
+        with self._lock:
+            if self.requested.is_set():
+                return
+            self.requested.set()
+            warn(f"stopping; the running steps get {self._timeout:g} s")
+            text = f"steps or requests were still running after {self._timeout:g} s"
+            timer = threading.Timer(
+                self._timeout, _exit, (f"{text} (--stop-timeout)", STEPS_INTERRUPTED)
+            )
+            timer.daemon = True
+            timer.start()
 
 
 def _reset_signals() -> None:
@@ -202,7 +208,10 @@ def _work(sagas: list[Saga], concurrency: int, stop: _Stop, *, nodes: str, ca: s
             in_loop = _work_in_loop(asynchronous, connect, concurrency, stop)
             jobs.append(_spawn(partial(asyncio.run, in_loop), stop))
         for job in jobs:
-            waits.for_any([job])
+            # In steps, because a signal that another thread receives does not end a wait.
+            while not waits.for_any([job], SIGNAL_POLL):
+                pass
+    stop.request()
     for job in jobs:
         job.result()
 
