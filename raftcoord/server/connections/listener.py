@@ -4,22 +4,28 @@ The event loop's own listener fails in two ways. uvloop's accepts one connection
 busy node a keepalive on a new connection would wait for seconds. And it reports a TLS connection
 only after the handshake, so silent clients could exhaust the file descriptors. Here, handshakes
 count towards the connection limit, where a new one replaces the oldest; see `admission`.
+
+TLS handshakes take turns (see `flow.handshakes`). A crowd waits for them in the system's backlog,
+where it costs the node nothing.
 """
 
 import asyncio
 import errno
+import select
 import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from raftcoord.errors import CannotListen, PortReserved
 from raftcoord.server.connections.admission import SPARE
 from raftcoord.server.connections.server import HttpServer
+from raftcoord.server.flow.handshakes import HandshakeQueue
 
 HANDSHAKE_TIMEOUT: Final = 5.0
-"""Seconds allowed for the TLS handshake, and for the TLS shutdown."""
+"""Seconds allowed for the client's hello, for the rest of the handshake, and for the shutdown."""
 ACCEPTS_PER_TURN: Final = 64
 BACKLOG: Final = 1_024
 """In a longer backlog, clients with a timeout of 1 s would leave before they are accepted."""
@@ -46,6 +52,7 @@ class Listener:
         self._context = context
         self._loop = asyncio.get_running_loop()
         self._handshakes: dict[asyncio.Task[None], None] = {}  # the oldest comes first
+        self._queue = HandshakeQueue()
         self._pause: asyncio.TimerHandle | None = None
         self._listen()
 
@@ -67,7 +74,7 @@ class Listener:
         # With more than `SPARE`, a TLS handshake could be replaced before its task has started,
         # which would leave its socket open. Plain ones end by themselves within a few turns.
         unused = admission.free + SPARE - len(self._handshakes)
-        for _ in range(SPARE if has_tls else min(unused, ACCEPTS_PER_TURN)):
+        for _ in range(SPARE - len(self._queue) if has_tls else min(unused, ACCEPTS_PER_TURN)):
             try:
                 connection, _ = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -99,13 +106,54 @@ class Listener:
             if self._context is None:
                 await self._loop.connect_accepted_socket(self._server, connection)
                 return
+            if not await self._await_turn(connection):
+                return
+            context = self._context()
+            self._queue.measure(context)
             await self._loop.connect_accepted_socket(
                 self._server,
                 connection,
-                ssl=self._context(),
+                ssl=context,
                 ssl_handshake_timeout=HANDSHAKE_TIMEOUT,
                 ssl_shutdown_timeout=HANDSHAKE_TIMEOUT,
             )
+
+    async def _await_turn(self, connection: socket.socket) -> bool:
+        """Wait until a TLS handshake may begin; otherwise close the connection and return False.
+
+        The work begins with the client's hello. If a connection took its turn before that, the
+        hellos of many turns could arrive in one.
+        """
+        may_begin = False
+        try:
+            if not _poll(connection, select.POLLIN):
+                async with asyncio.timeout(HANDSHAKE_TIMEOUT):
+                    await self._await_input(connection)
+            may_begin = await self._queue.turn(partial(_has_left, connection))
+        finally:
+            if not may_begin:
+                connection.close()
+        return may_begin
+
+    async def _await_input(self, connection: socket.socket) -> None:
+        arrived = asyncio.Event()
+        self._loop.add_reader(connection, arrived.set)
+        try:
+            await arrived.wait()
+        finally:
+            self._loop.remove_reader(connection)
+
+
+def _has_left(connection: socket.socket) -> bool:
+    """Return whether the client has closed the connection. OpenSSL would still answer its hello."""
+    return _poll(connection, getattr(select, "POLLRDHUP", select.POLLHUP))  # the first is Linux's
+
+
+def _poll(connection: socket.socket, event: int) -> bool:
+    """Return whether a connection has this event or an error, without waiting."""
+    poll = select.poll()
+    poll.register(connection, event)
+    return bool(poll.poll(0))
 
 
 def bind(host: str, port: int) -> socket.socket:

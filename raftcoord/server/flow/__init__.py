@@ -6,7 +6,8 @@ nothing and where urgent work can pass it.** A request meets the limits in this 
 
 | step                       | mechanism                 | per turn                  | about |
 |----------------------------|---------------------------|---------------------------|-------|
-| its connection is accepted | `connections.listener`    | 64; with TLS, 32          | 30 ms |
+| its connection is accepted | `connections.listener`    | 64                        | 30 ms |
+| ... with TLS               | `handshakes`              | a quarter of the turn     | 30 ms |
 | it is parsed               | `turn_queue`              | 512 reads, or rejections  | 50 ms |
 | ... on a stream            | `turn_queue`              | 512 small requests        | 10 ms |
 | ... on gRPC                | `pacing`                  |                           |  5 ms |
