@@ -16,7 +16,7 @@ x-node: &node
   command: serve --config /etc/raftcoord/cluster.toml
   restart: unless-stopped
   # Allow time to transfer leadership and finish requests in flight.
-  stop_grace_period: 15s
+  stop_grace_period: 75s
   secrets: [members]
 
 services:

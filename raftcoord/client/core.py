@@ -93,7 +93,7 @@ class Core:
         self.background = environment.new_background()
         self.blocks = OpenBlocks(self.registry, self.background)
         self._term = ReportedTerm()
-        self.connection = self.new_connection()
+        self.connection = self.new_connection(renews=True)
         meta = ({"name": self.name} if self.name else {}) | {"host": host, "pid": process}
         new_leases = partial(LeaseManager, self.background, self.connection, meta)
         self.leases = new_leases()
@@ -145,8 +145,8 @@ class Core:
             self._in_children.setdefault(process, other)
         return self._in_children[process]
 
-    def new_connection(self) -> ClusterConnection:
-        """Create a cluster connection for one event loop."""
+    def new_connection(self, *, renews: bool = False) -> ClusterConnection:
+        """Create a cluster connection for one event loop; see `ClusterConnection`."""
         return ClusterConnection(
             self.urls,
             self.retry_timeout,
@@ -156,6 +156,7 @@ class Core:
             request_timeout=self.request_timeout,
             expected=self.cluster,
             term=self._term,
+            renews=renews,
             standby=self._standby,
         )
 

@@ -16,6 +16,7 @@ from raftcoord.errors import (
 from raftcoord.machine.machine import Machine
 from raftcoord.server.collector import paused
 from raftcoord.server.config.sections import DtmConfig, HealthConfig
+from raftcoord.server.flow.departure import Departure
 from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.flow.quotas import Quotas
 from raftcoord.server.flow.standbys import Standbys
@@ -104,6 +105,7 @@ class AppContext:
     capacity: Capacity = field(default_factory=Capacity)
     starts: StartQueue = field(default_factory=StartQueue)
     standbys: Standbys = field(default_factory=Standbys)
+    departure: Departure = field(default_factory=Departure)
     stand_in: StandIn = field(default_factory=StandIn)
 
     @property

@@ -17,6 +17,7 @@ from raftcoord.consensus.bootstrap.startup import rejoin_advice
 from raftcoord.consensus.environment import Environment, RealEnvironment, memory_hint
 from raftcoord.consensus.node import MemberAddress, Node, NodeSettings
 from raftcoord.consensus.settings import CoreSettings, Start
+from raftcoord.consensus.status import NodeStatus
 from raftcoord.errors import DataDamaged, DataMissing, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.machine.successor import token_floor
@@ -44,6 +45,7 @@ from raftcoord.server.operations.certificates.loading import (
 )
 from raftcoord.server.operations.health.capacity import Capacity
 from raftcoord.server.operations.health.memory_limit import MemoryLimit, read_limit
+from raftcoord.server.operations.health.processor import ProcessorMonitor
 from raftcoord.server.operations.health_problems import HealthProblem
 from raftcoord.server.operations.leader.duties import (
     advance_payload,
@@ -205,11 +207,12 @@ async def _serve(config: Config, start: Start) -> None:
         warn_if_untested()
         limit_passes()
         process.memory.open()  # not in `start`: a simulated node must not read the system's limit
+        process.processor.open()
         await stop.wait()
         _log.info("%s: stopping", config.id)
         if config.stop_wait:
             await _completes(process.restarts.wait_to_stop(config.stop_wait), stop_now)
-        await process.stop()
+        await process.stop(stop_now)
     # A second signal may be too late to end the wait. It must not make this exit look like a crash.
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.remove_signal_handler(number)
@@ -311,6 +314,7 @@ class Process:
         self.restarts = Restarts(self.node, self.gateway, environment)
         self.capacity = Capacity()
         self.memory = MemoryLimit(config.id, self.machine)
+        self.processor = ProcessorMonitor(config.id)
         self.audit = None
         if config.audit is not None:
             self.audit = Audit(AuditFile(config.audit.file), reads=config.audit.reads)
@@ -332,7 +336,7 @@ class Process:
                 traces=self.traces,
                 require_reached=self.restarts.require_reached,
                 extra_problems=self._problems,
-                extra_warnings=self.memory.warnings,
+                extra_warnings=lambda: self.memory.warnings() + self.processor.warnings(),
                 expiries=self._certificate_health.expiries,
                 health=config.health,
                 capacity=self.capacity,
@@ -414,15 +418,17 @@ class Process:
         context = None if self.certificates is None else self.certificates.http_context
         self.server = Listener(listener, self.http_server, context)
 
-    async def stop(self) -> None:
-        """Transfer leadership, drain in-flight requests and shut down, each with a timeout."""
+    async def stop(self, hurry: asyncio.Event | None = None) -> None:
+        """Transfer leadership, let clients move, drain requests and shut down, each with a timeout.
+
+        Args:
+            hurry: once it is set, the node does not wait for clients to move.
+        """
         self.node.raft.surveys.leaving = True
-        # A transfer pauses writes for 60 to 70 ms, against 70 to 120 ms if the others have to
-        # detect the loss (measured on a busy two-core machine).
-        with suppress(RaftcoordError, TimeoutError):
-            async with asyncio.timeout(TRANSFER_TIMEOUT):
-                await self.members.transfer(self.restarts.successor)
+        await self._transfer_leadership()  # first, so that a kill during the wait costs no election
         self.server.close()
+        await self._let_clients_move(hurry or asyncio.Event())
+        self.processor.close()
         self.capacity.close()
         self.memory.close()
         self.members.disks.close()
@@ -440,6 +446,27 @@ class Process:
             self.traces.close()
         if self.audit is not None:
             await asyncio.to_thread(self.audit.file.close)
+
+    async def _transfer_leadership(self) -> None:
+        # A transfer pauses writes for 60 to 70 ms, against 70 to 120 ms if the others have to
+        # detect the loss (measured on a busy two-core machine).
+        with suppress(RaftcoordError, TimeoutError):
+            async with asyncio.timeout(TRANSFER_TIMEOUT):
+                await self.members.transfer(self.restarts.successor)
+
+    async def _let_clients_move(self, hurry: asyncio.Event) -> None:
+        """Serve the clients while they connect to other nodes, if this one is of use to them."""
+        context, status = self.app.context, self.node.status()
+        context.standbys.shrink_to(0)  # no client may move here
+        if not context.departure or not status.ready or not _has_connected_peer(status):
+            return
+        await _completes(context.departure.wait(self.config.id), hurry)
+        if self.node.status().term != status.term:  # this node may have won an election
+            await self._transfer_leadership()
+
+
+def _has_connected_peer(status: NodeStatus) -> bool:
+    return any(peer.connected for peer in status.peers.values())
 
 
 def _quotas(limits: LimitsConfig, now: Callable[[], float]) -> Quotas | None:

@@ -75,6 +75,8 @@ class ClusterConnection:
         expected: the cluster that the nodes must belong to; None for the first one that responds.
         term: shared by the connections of one client.
         standby: whether renewals make the connection keep a `standby`.
+        renews: whether the connection renews the client's leases, so that a node that is stopping
+            waits for it. The loop of any other may be blocked for long.
     """
 
     def __init__(
@@ -89,6 +91,7 @@ class ClusterConnection:
         term: ReportedTerm | None = None,
         *,
         standby: bool = True,
+        renews: bool = False,
     ) -> None:
         self.retry_timeout = retry_timeout
         self.lanes = KeyLanes()
@@ -103,6 +106,7 @@ class ClusterConnection:
             expected=expected,
             term=term,
             standby=standby,
+            renews=renews,
         )
         self.unavailable = self.nodes.unavailable
         self.deadlines = Deadlines(request_timeout, self.nodes)

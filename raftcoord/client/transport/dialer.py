@@ -52,6 +52,7 @@ connection would be more work."""
 QUEUE_WAIT: Final = 7.0
 """Further seconds for the first status over plain HTTP, which may queue like a handshake."""
 _STANDBY: Final = {"Raftcoord-Standby": "true"}
+_CAN_MOVE: Final = {"Raftcoord-Can-Move": "true"}
 TOO_MANY_REQUESTS: Final = 429
 STATUS_RETRY_DELAY: Final = 0.05
 """Seconds before a rate-limited status request is retried; doubled for each retry."""
@@ -114,8 +115,11 @@ class Dialer:
         self._has_upgraded = False
         self._plain_urls: set[str] = set()  # where only plain HTTP worked the last time
 
-    async def open(self, url: str) -> Connected:
+    async def open(self, url: str, *, can_move: bool = False) -> Connected:
         """Connect to a node, by WebSocket if the network allows it. The caller limits the time.
+
+        Args:
+            can_move: whether the caller responds to `Stream.asked_to_move`.
 
         Raises:
             Misused: the server is no node of this cluster, or the client is closed.
@@ -126,7 +130,7 @@ class Dialer:
         failure: Exception | None = None
         plain = HttpConnection(url, http, tls, self._credential)
         try:
-            return await self._identify(await self._upgrade(url, tls))
+            return await self._identify(await self._upgrade(url, tls, can_move=can_move))
         except UpgradeRefused as rejection:
             if rejection.response and not isinstance(error_of(rejection.response), _NO_STREAM):
                 await self._rule_out_other_cluster(plain, rejection.response)
@@ -154,7 +158,7 @@ class Dialer:
         self._plain_urls.add(url)
         return connected
 
-    async def _upgrade(self, url: str, tls: ssl.SSLContext | bool) -> Stream:
+    async def _upgrade(self, url: str, tls: ssl.SSLContext | bool, *, can_move: bool) -> Stream:
         """Open a WebSocket. Raises TimeoutError if it is slow while plain HTTP gets a response."""
         http, loop = self._session(), asyncio.get_running_loop()
         is_proven = self._has_upgraded and url not in self._plain_urls
@@ -167,7 +171,8 @@ class Dialer:
         async with asyncio.timeout(None) as limit:
             beside = loop.create_task(try_plain_http())
             try:
-                stream = await Stream.open(http, url, tls, self._credential)
+                offers = _CAN_MOVE if can_move else None
+                stream = await Stream.open(http, url, tls, self._credential, offers)
             finally:
                 if not loop.is_closed():  # it is, if the program has dropped it
                     beside.cancel()
@@ -181,7 +186,7 @@ class Dialer:
         try:
             opened = await self._session().ws_connect(
                 url + STREAM,
-                headers=HEADERS | self._credential.headers() | _STANDBY,
+                headers=HEADERS | self._credential.headers() | _STANDBY | _CAN_MOVE,
                 autoping=False,
                 max_msg_size=0,
                 ssl=self._tls() or True,

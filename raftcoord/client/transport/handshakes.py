@@ -14,18 +14,22 @@ second one, except in a short list: a load balancer may lead each connection to 
 
 An attempt may also hang for good while its address works again, as when a load balancer has ejected
 a frozen node. So once all are overdue, one *extra* attempt goes round, and only that is abandoned.
+
+Connections for which no request waits follow the same rule in `race`: those of a standby, of a move
+to another node, and of watches.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.transport.stream import OtherCluster
+from raftcoord.client.transport.stream import CONNECT_TIMEOUT, OtherCluster
 from raftcoord.errors import RaftcoordError
 
 if TYPE_CHECKING:
@@ -160,6 +164,46 @@ class Handshakes:
             task.cancel()
         self._changed.set()
         self._abandoned.set()
+
+
+async def race(
+    attempts: Iterable[Callable[[], Awaitable[bool]]], overdue_after: float = CONNECT_TIMEOUT
+) -> bool:
+    """Run attempts to connect until one succeeds, and return whether one has.
+
+    Args:
+        attempts: each returns whether it has succeeded, and keeps or closes its own connection.
+            Two may succeed in the same turn.
+        overdue_after: seconds after which the next attempt starts beside the latest.
+    """
+    loop = asyncio.get_running_loop()
+    tasks: list[asyncio.Task[bool]] = []
+
+    async def wait_for_end(seconds: float | None) -> bool:
+        running = [task for task in tasks if not task.done()]
+        await asyncio.wait(running, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+        return any(task.result() for task in tasks if task.done())
+
+    try:
+        for attempt in attempts:
+            tasks.append(loop.create_task(_patiently(attempt)))
+            if await wait_for_end(overdue_after):
+                return True
+        while not all(task.done() for task in tasks):
+            if await wait_for_end(None):
+                return True
+        return False
+    finally:
+        if not loop.is_closed():  # it is, if the program has dropped it
+            for task in tasks:
+                task.cancel()
+
+
+async def _patiently(attempt: Callable[[], Awaitable[bool]]) -> bool:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(PATIENCE):
+            return await attempt()
+    return False
 
 
 def successor_in(failures: dict[str, Exception]) -> str | None:

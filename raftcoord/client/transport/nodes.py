@@ -18,7 +18,8 @@ from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.forks import check_process
 from raftcoord.client.transport.addresses import TlsProvider, peer_url
 from raftcoord.client.transport.credentials import Credential
-from raftcoord.client.transport.handshakes import Handshakes, cause_of, successor_in
+from raftcoord.client.transport.departure import Way, move_when_asked
+from raftcoord.client.transport.handshakes import PATIENCE, Handshakes, cause_of, successor_in
 from raftcoord.client.transport.retries import (
     Backoff,
     is_node_specific,
@@ -26,8 +27,8 @@ from raftcoord.client.transport.retries import (
     is_timeout,
     requested_delay,
 )
-from raftcoord.client.transport.standby import PONG_TIMEOUT, Standby
-from raftcoord.client.transport.stream import CONNECT_TIMEOUT, MAX_IN_FLIGHT, NodeConnection
+from raftcoord.client.transport.standby import PONG_TIMEOUT, Standby, member_urls
+from raftcoord.client.transport.stream import CONNECT_TIMEOUT, MAX_IN_FLIGHT, NodeConnection, Stream
 from raftcoord.client.transport.stuck_requests import close_when_stuck
 from raftcoord.client.transport.terms import ReportedTerm
 from raftcoord.client.transport.watch_nodes import WatchNodes
@@ -99,6 +100,7 @@ class Nodes:
         term: ReportedTerm,
         *,
         standby: bool,
+        renews: bool,
     ) -> None:
         self.term = term
         self.process = os.getpid()
@@ -112,6 +114,7 @@ class Nodes:
         self._dialer = _load_dialer()(connector, tls, self._credential, expected)
         self.watches = WatchNodes(urls, self._dialer, lambda old: self._spawn(_retire(old)))
         self._keeps_standby = standby
+        self._renews = renews
         self._standby = Standby(urls, self._dialer, self._spawn)
         self._handshakes = Handshakes(self._spawn, self._accept)
         self._connections: list[NodeConnection] = []
@@ -290,12 +293,20 @@ class Nodes:
         return self._adopt(await self._standby.take())
 
     async def _open(self, url: str) -> Connected:
-        return self._adopt(await self._dialer.open(url))
+        return self._adopt(await self._dialer.open(url, can_move=self._renews))
 
     def _adopt(self, connected: Connected) -> Connected:
         """Record that a node has responded on a new connection, and begin to check that."""
         self._avoided_until.pop(connected.connection.url, None)
         self._spawn(close_when_stuck(self, connected.connection))
+        if self._renews and isinstance(stream := connected.connection, Stream):
+            move = move_when_asked(
+                stream,
+                find_ways=partial(self._ways_from, stream),
+                replace=partial(self._replace, stream),
+                unreachable=self._dialer.UNREACHABLE,
+            )
+            self._spawn(move)
         return connected
 
     def _use(self, connections: list[NodeConnection]) -> None:
@@ -377,7 +388,7 @@ class Nodes:
         if now() < self._avoided_until.get(url, 0.0):
             return None
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT):  # another node has responded
+            async with asyncio.timeout(PATIENCE):
                 return await self._open(url)
         except (*self._dialer.UNREACHABLE, RaftcoordError):
             return None
@@ -386,16 +397,29 @@ class Nodes:
         """Switch to the leader or to another node, if that may avoid the failure."""
         is_follower = isinstance(failure, NotLeader)
         address = failure.fields.get("leader_http") if is_follower else None
-        leader = await self._try_open(peer_url(connection.url, address)) if address else None
+        if address:
+            move = self._spawn(self._move_to(peer_url(connection.url, address), connection))
+            await asyncio.wait([move], timeout=CONNECT_TIMEOUT)  # an overdue attempt goes on
         knows_others = len(self.urls) > 1 or bool(self._fallback_urls)
-        if leader is not None:
-            self._replace(connection, leader)
-        elif (is_follower or is_node_specific(failure)) and knows_others:
-            self.fail_over(connection)  # another node may reach the leader
+        if (is_follower or is_node_specific(failure)) and knows_others:
+            self.fail_over(connection)  # unless it has moved; another node may reach the leader
+
+    async def _move_to(self, url: str, connection: NodeConnection) -> None:
+        if connected := await self._try_open(url):
+            self._replace(connection, connected)
+
+    async def _ways_from(self, stream: Stream) -> list[Way]:
+        """Return the ways from a node that is stopping to another; see `move_when_asked`."""
+        status = await self._read_status(stream) or {}
+        if stream not in self._connections:
+            return []
+        self._avoid(stream.url)  # it stays in the list, because it may be a load balancer's
+        urls = self._in_order() + (member_urls(stream, status) if "peers" in status else [])
+        return [self._take_standby, *(partial(self._open, url) for url in dict.fromkeys(urls))]
 
     def _replace(self, connection: NodeConnection, connected: Connected) -> None:
         """Switch to a new connection, or close it if the old one has already been replaced."""
-        if connection not in self._connections:
+        if self.is_closed or (self._connections and connection not in self._connections):
             self._spawn(connected.connection.close())
             return
         for one in self._connections:

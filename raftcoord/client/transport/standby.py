@@ -25,12 +25,13 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.addresses import peer_url
-from raftcoord.client.transport.handshakes import Spawn
+from raftcoord.client.transport.handshakes import Spawn, race
 from raftcoord.client.transport.stream import CONNECT_TIMEOUT, NodeConnection, NoResponse, Stream
 from raftcoord.errors import RaftcoordError
 
@@ -106,24 +107,33 @@ class Standby:
 
     async def _find(self, main: NodeConnection, status: dict[str, Any]) -> None:
         """Try the other members' own addresses, and then the configured ones."""
-        members = _member_urls(main, status)
+        members = member_urls(main, status)
         configured = [url for url in self._urls if url != main.url]
         jitter.shuffle(configured)
         # The address in use may be that of a load balancer.
-        for url in dict.fromkeys(members + (configured or [main.url])):
-            with suppress(*self._dialer.UNREACHABLE, RaftcoordError):
-                async with asyncio.timeout(CONNECT_TIMEOUT):
-                    idle = await self._dialer.open_standby(url)
-                # The count includes this one, unless a proxy has removed its header.
-                if idle.status.get("standbys") and idle.status["node"] != status["node"]:
-                    self._idle, self._search_at = idle, None
-                    self._retry_delay = FIRST_DELAY[0]
-                    self._reaches_members = url in members
-                    self.delays_moves = True
-                    return
-                await idle.stream.close()
-        self._search_at = now() + self._retry_delay * jitter.uniform(0.5, 1.0)
-        self._retry_delay = min(2 * self._retry_delay, LONGEST_RETRY_DELAY)
+        urls = dict.fromkeys(members + (configured or [main.url]))
+        attempts = [
+            partial(self._open, url, status["node"], is_member=url in members) for url in urls
+        ]
+        if not await race(attempts):
+            self._search_at = now() + self._retry_delay * jitter.uniform(0.5, 1.0)
+            self._retry_delay = min(2 * self._retry_delay, LONGEST_RETRY_DELAY)
+
+    async def _open(self, url: str, main_node: str, *, is_member: bool) -> bool:
+        """Open the standby at this address, and return whether that has succeeded."""
+        with suppress(*self._dialer.UNREACHABLE, RaftcoordError):
+            idle = await self._dialer.open_standby(url)
+            # The count includes this one, unless a proxy has removed its header.
+            is_suitable = idle.status.get("standbys") and idle.status["node"] != main_node
+            if is_suitable and self._idle is None:
+                self._idle = idle
+                self._search_at = None
+                self._retry_delay = FIRST_DELAY[0]
+                self._reaches_members = is_member
+                self.delays_moves = True
+                return True
+            await idle.stream.close()
+        return False
 
     # Using.
 
@@ -161,7 +171,7 @@ class Standby:
 
         Behind a proxy, they may drop packets, and each would delay a failover by its timeout.
         """
-        return _member_urls(main, status) if self._reaches_members else []
+        return member_urls(main, status) if self._reaches_members else []
 
     async def delay_move(self, main: NodeConnection) -> None:
         """Wait until the client is busy, or for its turn to move from a follower to the leader."""
@@ -179,7 +189,7 @@ class Standby:
             await idle.stream.close()
 
 
-def _member_urls(main: NodeConnection, status: dict[str, Any]) -> list[str]:
+def member_urls(main: NodeConnection, status: dict[str, Any]) -> list[str]:
     """Return the URLs of a node's peers in random order, the connected ones first."""
     peers = [peer for peer in status["peers"].values() if peer["http"]]
     jitter.shuffle(peers)

@@ -32,6 +32,8 @@ MAX_IN_FLIGHT = 1_000
 """Concurrent requests per connection; a node accepts 1,024."""
 MAX_FRAME = (1 << 20) - 16
 PARTIAL = 100
+NOTICE = 0
+"""The id of a node's message that it is stopping."""
 SLICE = 32
 """Responses dispatched per loop iteration. Their callers can then send their next requests early,
 and the node works on those while this process handles the remaining responses.
@@ -186,6 +188,10 @@ class Stream:
     Args:
         credential: the client's credential, which may change while the stream is open.
         presented: its value in the handshake, which applies to requests without their own.
+
+    Attributes:
+        asked_to_move: set when the node is stopping, and waits for `let_node_stop`; also set when
+            the connection has ended.
     """
 
     def __init__(
@@ -199,6 +205,7 @@ class Stream:
 
         self.url = url
         self.is_fallback = False
+        self.asked_to_move = asyncio.Event()
         self._socket = socket
         self._credential, self._presented = credential, presented
         self._socket_errors = (OSError, aiohttp.ClientError)
@@ -219,10 +226,16 @@ class Stream:
         url: str,
         tls: ssl.SSLContext | bool = True,
         credential: Credential | None = None,
+        offers: dict[str, str] | None = None,
     ) -> Stream:
-        """Connect. Raises aiohttp.ClientError, OSError, TimeoutError."""
+        """Connect. Raises aiohttp.ClientError, OSError, TimeoutError.
+
+        Args:
+            offers: further headers of the handshake.
+        """
         presented = None if credential is None else credential.value
         headers = HEADERS if credential is None else HEADERS | credential.headers()
+        headers = headers | (offers or {})
         socket = await http.ws_connect(
             url + STREAM, headers=headers, heartbeat=HEARTBEAT, max_msg_size=0, ssl=tls
         )
@@ -321,6 +334,10 @@ class Stream:
             pending.done, pending.on_partial = _ignore, None
             self._enqueue(number, _encode((number, "CANCEL")))
 
+    def let_node_stop(self) -> None:
+        """Tell a stopping node that it need not wait for this client any longer."""
+        self._enqueue(NOTICE, _encode((NOTICE, "CANCEL")))
+
     def _expire_requests(self) -> None:
         """Fail the requests that have timed out."""
         time = self._loop.time()
@@ -398,6 +415,8 @@ class Stream:
             pending = self._pending.get(number)
             if pending is not None and pending.on_partial is not None:
                 pending.on_partial(response)
+            elif number == NOTICE:
+                self.asked_to_move.set()
             return
         pending = self._pending.pop(number, None)
         if pending is not None:
@@ -406,6 +425,7 @@ class Stream:
     def _end(self, reason: str) -> None:
         if self._close_reason is None:
             self._close_reason = reason
+            self.asked_to_move.set()
             pending, self._pending = self._pending, {}
             if self._timer is not None:
                 self._timer.cancel()

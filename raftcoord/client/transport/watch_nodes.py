@@ -9,10 +9,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftcoord.client.runtime import jitter
 from raftcoord.client.transport.addresses import peer_url
+from raftcoord.client.transport.handshakes import race
 from raftcoord.client.transport.stream import (
     CONNECT_TIMEOUT,
     MAX_IN_FLIGHT,
@@ -138,14 +140,13 @@ class WatchNodes:
             can_share = main.is_open and main is not self._rejecting and main.url not in tried
             is_healthy = all(peer.get("connected") for peer in self._peers())
             seconds = SHORT_CONNECT_TIMEOUT if can_share and not is_healthy else CONNECT_TIMEOUT
-            for url in [url for url in self._order if url not in tried]:
-                tried.add(url)
-                if can_share and url == main.url:
-                    return main
-                self._postpone(url)  # beforehand, because the caller's deadline can cancel this
-                if await self._open(url, seconds):
-                    self._order.sort(key=lambda each: each != url)
-                    return self._own
+            urls = [url for url in self._order if url not in tried]
+            if can_share and main.url in urls:
+                urls = urls[: urls.index(main.url)]
+            # The last attempt ends the race, because the main connection is open already.
+            await race([*(partial(self._open, url, tried) for url in urls), _give_up], seconds)
+            if self._own is not None:
+                return self._own
             if main.url in tried:
                 return None
             tried.add(main.url)
@@ -155,16 +156,21 @@ class WatchNodes:
         # After a restore, the connection may still lead to a node of the abandoned cluster.
         return own.is_open and own.load < MAX_IN_FLIGHT and self._cluster == self._dialer.cluster
 
-    async def _open(self, url: str, seconds: float) -> bool:
+    async def _open(self, url: str, tried: set[str]) -> bool:
         """Open the watches' own connection, and return whether that succeeded."""
-        if not self._closed:
-            with suppress(*self._dialer.UNREACHABLE, RaftcoordError):
-                async with asyncio.timeout(seconds):
-                    self._own = (await self._dialer.open(url)).connection
-                self._cluster = self._dialer.cluster
+        tried.add(url)
+        self._postpone(url)  # beforehand, because the caller's deadline can cancel this
         if self._closed:
-            await self.close()
-        return self._own is not None
+            return False
+        with suppress(*self._dialer.UNREACHABLE, RaftcoordError):
+            connection = (await self._dialer.open(url)).connection
+            if self._own is None and not self._closed:
+                self._own = connection
+                self._cluster = self._dialer.cluster
+                self._order.sort(key=lambda each: each != url)
+                return True
+            await connection.close()
+        return False
 
     def _leave(self, connection: NodeConnection) -> None:
         """Prefer other nodes from now on, because this one rejected or ended a watch."""
@@ -199,6 +205,10 @@ class WatchNodes:
         own, self._own, self._closed = self._own, None, True
         if own is not None:
             await own.close()
+
+
+async def _give_up() -> bool:
+    return True
 
 
 def _is_at_limit(error: RaftcoordError) -> bool:

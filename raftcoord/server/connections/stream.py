@@ -8,6 +8,9 @@ Each frame is a MessagePack array of requests or of responses:
 
 Requests go through `HttpApp.handle`, as over HTTP. All responses of one event loop iteration are
 sent in one frame. Closing the connection cancels its requests, as over HTTP.
+
+With the handshake header of `flow.departure`, the id 0 is a watch that the client need not start.
+Its message says that the node is stopping, and the client cancels it when the node may go on.
 """
 
 import asyncio
@@ -26,7 +29,7 @@ from raftcoord.errors import LimitReached, Malformed, RaftcoordError
 from raftcoord.server.connections.admission import Admission
 from raftcoord.server.connections.connection import Connection
 from raftcoord.server.connections.dispatch import CANCELLED, HttpApp
-from raftcoord.server.flow import standbys
+from raftcoord.server.flow import departure, standbys
 from raftcoord.server.flow.turn_queue import TurnQueue
 from raftcoord.server.handling import streaming
 from raftcoord.server.handling.auth import HEADER
@@ -43,6 +46,8 @@ MAX_HEADERS = 128
 """Headers of one request, as over HTTP. A frame can hold 100,000."""
 HEARTBEAT = 15.0
 MORE = 100
+NOTICE = 0
+"""The id of the message that the node is stopping."""
 MAX_UNREAD = 1 << 16
 """Bytes of unread responses above which the stream waits for its client."""
 DRAIN_INTERVAL = 0.01
@@ -213,6 +218,8 @@ class Stream:
         if number in self._open:
             self._stop(number)
             self._respond(number, Response(None, status=CANCELLED))
+        elif number == NOTICE:
+            self._app.context.departure.discard(self)
 
     def _stop(self, number: int) -> None:
         """Stop a request and undo its acquire."""
@@ -228,6 +235,7 @@ class Stream:
 
     def close(self) -> None:
         """Cancel all open requests, including those with an unwritten response."""
+        self._app.context.departure.discard(self)
         self._ready.clear()  # a flush may still be scheduled
         for number in list(self._open):
             self._stop(number)
@@ -237,7 +245,16 @@ class Stream:
         del self._open[number]
         self._app.request_finished()
 
+    def offer_to_move(self) -> None:
+        """Let the node wait for this client when it stops."""
+        self._app.context.departure.add(self, self._ask_to_move)
+
     # Responses.
+
+    def _ask_to_move(self) -> None:
+        event = {"event": "stopping", "id": None, "data": None}
+        self._rows.append((NOTICE, MORE, self._app.revision(), event))
+        self._flush()
 
     def _respond(self, number: int, response: Response) -> None:
         """Schedule a response, to be written with the others of this loop iteration."""
@@ -368,6 +385,8 @@ class StreamSocket(WebSocketResponse):
         if isinstance(stream, StandbyStream):
             stream.on_use = partial(self._admission.end_standby, connection)
             self._admission.begin_standby(connection, transport)
+        if departure.HEADER in request.headers:
+            stream.offer_to_move()
         try:
             while (message := await self.receive()).type is WSMsgType.BINARY:
                 await stream.receive(message.data)

@@ -185,6 +185,10 @@ WARNINGS: Final = {
         "damaged files that {node} has found since it started: {count}; it has replaced {file};"
         " check its disk"
     ),
+    "processor-short": (
+        "{node} is short of processor time, and gets {percent} % of a core; that can also cause"
+        " slow syncs and elections: give it a whole core, or reduce its load"
+    ),
     "memory-below-budget": _BELOW + " needs {needed_mib} MiB: " + _MORE_MEMORY,
     "memory-below-history": (
         _BELOW + " (with --history {history_mib}MiB) needs {needed_mib} MiB: " + _MORE_MEMORY

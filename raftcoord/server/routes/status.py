@@ -46,6 +46,8 @@ async def ready(context: AppContext, request: Request, params: _Ready) -> Respon
     If not, the status is 503. A node that was started with `--auto` must also be a voter.
     """
     status = context.status()
+    if context.departure.has_begun:
+        raise NotReady(f"{status.id} is stopping", reason="stopping")
     if not status.ready or not context.gateway.is_open:
         disk = "; its disk hangs: check the volume" if status.disk_hangs else ""
         raise NotReady(

@@ -15,8 +15,9 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: raftcoord}
     spec:
-      # Covers preStop (5 s), RAFTCOORD_NODE_STOP_WAIT and the shutdown (5 s).
-      terminationGracePeriodSeconds: 90
+      # Covers preStop (5 s), RAFTCOORD_NODE_STOP_WAIT, the move of clients (60 s) and the
+      # shutdown (5 s).
+      terminationGracePeriodSeconds: 150
       # The variables for Services would start with RAFTCOORD_, like the configuration.
       enableServiceLinks: false
       automountServiceAccountToken: false
