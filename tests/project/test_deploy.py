@@ -28,6 +28,7 @@ from raftcoord.local.data.layout import free_port
 from raftcoord.server.config.config import Config, load
 from raftcoord.server.config.keys import Key
 from raftcoord.server.config.sections import KEYS
+from raftcoord.server.flow import departure
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import download
@@ -232,6 +233,13 @@ def test_compose_file_matches_the_image() -> None:
         rest.split()[:-1] for word, rest in instructions if word == "COPY" and "--from" not in rest
     ]
     assert all((ROOT / path).exists() for paths in copied for path in paths)
+
+
+def test_unit_and_compose_file_allow_the_longest_stop() -> None:
+    folder = ROOT / "docs/deploy"
+    unit = re.findall(r"TimeoutStopSec=(\d+)", (folder / "raftcoord.service").read_text())
+    services = re.findall(r"stop_grace_period: (\d+)s", (folder / "compose.yaml").read_text())
+    assert min(int(unit[0]), *map(int, services)) >= departure.TIMEOUT + 5
 
 
 def test_no_two_services_build_the_same_tag() -> None:

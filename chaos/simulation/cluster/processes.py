@@ -18,13 +18,14 @@ from chaos.simulation.runtime.loop import CallbackError, VirtualLoop
 from chaos.simulation.violation import Violation
 from raftcoord.consensus.raft.core import LEADER
 from raftcoord.errors import DataDamaged, DataMissing, NodeTooOld
+from raftcoord.server.flow.departure import STUCK_AFTER
 from raftcoord.server.process import Process
 
 RESTART_DELAY = 1.0
 """Virtual seconds before a failed start is retried."""
 FOREVER = float("inf")
 SHUTDOWN_TIMEOUT = 8
-"""Seconds allowed for a graceful shutdown, not counting pauses and disk stalls."""
+"""Seconds allowed for a graceful shutdown, not counting pauses, disk stalls and clients' moves."""
 
 
 class Processes:
@@ -148,8 +149,8 @@ class Processes:
 
         async def watch() -> None:
             # Count single seconds, so that a pause does not use up the allowance.
-            left = SHUTDOWN_TIMEOUT
-            while left:
+            left = SHUTDOWN_TIMEOUT + STUCK_AFTER * len(process.app.context.departure)
+            while left > 0:
                 await asyncio.sleep(1.0)
                 left -= member.env is None or not member.env.is_stalled
             self.fail(Violation("liveness", f"{name} is still running after SIGTERM"))

@@ -4,6 +4,7 @@
 - `nodes`: leader discovery and failover.
 - `handshakes`: concurrent attempts to connect.
 - `standby`, `quiet_socket`: an idle connection to a second node, for a failover.
+- `departure`: the move away from a node that is stopping.
 - `terms`: renewals in place of checks for a new leader.
 - `stuck_requests`: the rescue of waits at a failed node.
 - `deadlines`: the limit on the duration of a whole call.

@@ -1,13 +1,10 @@
 """A slow handshake goes on, and the client tries the next node beside it."""
 
-import asyncio
 import math
-from collections import Counter
 
 import pytest
 
 from chaos.simulation.clients.library import VirtualClient
-from chaos.simulation.clients.streams import Connector
 from chaos.simulation.cluster.members import HTTP_PORT
 from raftcoord.client import Unavailable
 from raftcoord.client.transport import standby
@@ -16,39 +13,6 @@ from raftcoord.client.transport.handshakes import PARALLEL
 from raftcoord.client.transport.stream import CONNECT_TIMEOUT
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-
-
-class Queues:
-    """Delays of new connections.
-
-    Attributes:
-        delay: returns the seconds that a request's new connection takes.
-        begun: the number of connections by port.
-        waiting: the number of those that are still delayed.
-    """
-
-    def __init__(self):
-        self.delay = lambda _: 0.0
-        self.begun = Counter()
-        self.waiting = 0
-
-
-@pytest.fixture
-def queues(monkeypatch):
-    made, connect = Queues(), Connector._create_connection
-
-    async def delayed(connector, request, *rest):
-        made.begun[request.url.port] += 1
-        made.waiting += 1
-        try:
-            await asyncio.sleep(min(made.delay(request), 1000.0))
-        finally:
-            made.waiting -= 1
-        return await connect(connector, request, *rest)
-
-    monkeypatch.setattr(Connector, "_create_connection", delayed)
-    monkeypatch.setattr(standby, "FIRST_DELAY", (1000.0, 1000.0))
-    return made
 
 
 def leader_port(scene):
@@ -140,3 +104,25 @@ def test_client_falls_back_if_a_proxy_never_responds_to_a_handshake(scene, queue
     scene.clients["c"] = VirtualClient([leader_port(scene)])
     scene.finish(read(scene), HANDSHAKE_TIMEOUT)
     assert queues.waiting == 0
+
+
+def test_slow_handshake_of_a_standby_is_not_abandoned(scene, queues, monkeypatch):
+    monkeypatch.setattr(standby, "FIRST_DELAY", (1.0, 2.0))
+    scene.start("c", lambda client: client.lock("a").acquire()).result()
+    nodes = scene.clients["c"]._binding.core.connection.nodes
+    queues.delay = lambda _: 2.5 * CONNECT_TIMEOUT
+    queues.begun.clear()
+    scene.world.until(lambda: nodes._standby.node, 15, "a standby")
+    scene.run(1)
+    assert (list(queues.begun.values()), queues.waiting) == ([1, 1], 0)
+
+
+def test_slow_handshake_with_the_leader_is_not_abandoned(scene, queues):
+    leader = leader_port(scene)
+    follower = min({HTTP_PORT + it.number for it in scene.world.members.values()} - {leader})
+    scene.clients["c"] = VirtualClient([follower])
+    queues.delay = lambda request: 2.5 * CONNECT_TIMEOUT * (request.url.port == leader)
+    read(scene)
+    scene.run(3 * CONNECT_TIMEOUT)
+    assert (queues.begun[leader], queues.waiting) == (1, 0)
+    assert scene.world.members[scene.world.leader()].process.http_server.connections

@@ -14,6 +14,7 @@ import yaml
 
 from chaos.nemesis.network.namespaces import unsupported_reason
 from raftcoord.server.config.config import load
+from raftcoord.server.flow import departure
 from raftcoord.server.process import _host_names
 from tests.project.kubernetes.network import DNS_CACHE
 from tests.project.kubernetes.pods import environment
@@ -42,7 +43,8 @@ def test_the_grace_period_covers_the_wait_for_the_quorum() -> None:
     (container,) = pod["containers"]
     pre_stop = float(container["lifecycle"]["preStop"]["exec"]["command"][1])
     wait = float(environment(container, "raftcoord-0", "shop")["RAFTCOORD_NODE_STOP_WAIT"])
-    assert DNS_CACHE < wait <= pod["terminationGracePeriodSeconds"] - pre_stop - SHUTDOWN
+    stop = pre_stop + departure.TIMEOUT + SHUTDOWN
+    assert DNS_CACHE < wait <= pod["terminationGracePeriodSeconds"] - stop
 
 
 def test_the_cron_job_names_the_cluster_of_the_pods() -> None:

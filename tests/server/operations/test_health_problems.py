@@ -15,7 +15,9 @@ from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.connections.admission import Admission
 from raftcoord.server.flow.standbys import Standbys
+from raftcoord.server.operations.health import processor
 from raftcoord.server.operations.health.checks import disk_warnings, problems
+from raftcoord.server.operations.health.processor import ProcessorMonitor, Usage
 from raftcoord.server.operations.health.shares import FullShare
 from raftcoord.server.operations.health_problems import TEMPLATES, HealthProblem
 from raftcoord.server.operations.leader.disk_monitor import DiskMonitor
@@ -108,6 +110,14 @@ def every_disk_problem() -> list[HealthProblem]:
     return found + problems(low, []) + problems(status(disk_hangs=True), [])
 
 
+def starved() -> ProcessorMonitor:
+    usages = (Usage(elapsed=n, running=n, waiting=0) for n in range(processor.SAMPLES))
+    monitor = ProcessorMonitor("n1", usages.__next__)
+    for _ in range(processor.SAMPLES):
+        monitor.sample()
+    return monitor
+
+
 async def every_process_problem() -> list[HealthProblem]:
     """Return each problem about a node's logs and limits."""
     async with served() as server:
@@ -115,6 +125,7 @@ async def every_process_problem() -> list[HealthProblem]:
         found = memory.problems() + memory.warnings() + Admission(0, "n1", Standbys()).problems()
         apply(server, SetBudget({"history": 1 << 30}))
         found += memory.warnings()
+    found += starved().warnings()
     found.append(FullShare("shop", "limits.max_lock_waiters").describe("n1"))
     return found + [
         HealthProblem(f"{name}-{state}", node="n1", error="Broken pipe")
