@@ -211,7 +211,8 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
     if as_json:
         show(record, as_json, {})
         return
-    locks, is_unfinished = saga_runs.lock_names(record), _state(record) in _UNFINISHED
+    locks = saga_runs.lock_names(record)
+    is_unfinished = _state(record) in _UNFINISHED
     _print_fields(
         id=record["id"],
         key=record.get("key"),

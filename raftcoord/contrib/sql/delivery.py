@@ -103,7 +103,9 @@ def _submit(client: Client, records: Records, row: ClaimedRow) -> Sent | None:
         row.error = f"{_OTHER_RUN}{reason(error)}" if is_final else reason(error)
     if row.transaction is None:
         return None
-    row.error, row.age, row.is_done = None, 0, row.order is None
+    row.error = None
+    row.age = 0
+    row.is_done = row.order is None
     return row.key, row.transaction, ", ".join(request["urls"])
 
 

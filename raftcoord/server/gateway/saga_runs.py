@@ -2,8 +2,8 @@
 
 The replicated state has the time of a run's begin, of its failures and of its lock's grant, but not
 of its votes, acknowledgements and releases. This node therefore notes the cluster time at which it
-applies them. Ages are lower bounds: what it did not see counts from its start, or from the snapshot
-that skipped it.
+applies them. Ages are lower bounds. If the node did not apply a change itself, it counts from its
+own start, or from the snapshot that it installed.
 
 A saga whose runs advance may still have no worker, because `Saga.run` executes its own run. But
 `run` takes the lock at once. Only a worker takes a run that has been waiting.
@@ -26,7 +26,7 @@ WAITED: Final = 10_000
 MAX_SAGAS: Final = 10_000
 """Sagas whose workers are remembered; the least recently active one is dropped."""
 REPEATED_DEATHS: Final = 3
-"""Deaths of holders in one function, from which on that is presumed to be their cause."""
+"""Number of holders that must die in one function before health names it as the cause."""
 SHORTEST_BACKOFF: Final = 0.75
 """Fraction of an interval that a worker's jitter leaves at least."""
 TRANSACTION_CHANGES: Final = frozenset(
@@ -144,7 +144,8 @@ class SagaRuns:
         """Return the `saga_prefixes` of an unfinished run; none for any other transaction."""
         if record.key is None or record.forget_at is not None or record.mark:
             return []
-        transactions, found = self._machine.transactions, saga_prefixes(record.key)
+        transactions = self._machine.transactions
+        found = saga_prefixes(record.key)
         if not found or record.decide != "auto" or transactions.progress.ask(number) != "in_order":
             return []
         return [] if transactions.callbacks.pending(number, record.names()) else found
@@ -168,7 +169,7 @@ class SagaRuns:
         return max(self._times_of(number).changed, ends.get(step, 0)), step
 
     def execution(self, number: int, record: Transaction, grant: Grant) -> Execution:
-        """Return what the holder of a run's lock executes."""
+        """Return the step or undo that the holder of a run's lock is executing."""
         times = self._times_of(number)
         backoffs = {
             name: self._backoff(number, record, name) for name in self._next(number, record)
@@ -200,7 +201,7 @@ class SagaRuns:
         return _Times(changed=since, advanced=since, due=since)
 
     def _next(self, number: int, record: Transaction) -> list[str]:
-        """Return the steps whose turn it is to run or to apply the decision, in that order."""
+        """Return the next step of an undecided run, or the next participants of a decided one."""
         if record.decision is None:
             return record.missing()[:1]
         pending = [one.name for one in reversed(record.participants) if not one.acked]

@@ -82,7 +82,8 @@ class RunSurveyor:
         return self._last
 
     async def _refresh(self, gateway: Gateway, max_age: float) -> None:
-        survey, lists = _Survey(gateway, max_age), gateway.machine.transactions.stored.lists
+        survey = _Survey(gateway, max_age)
+        lists = gateway.machine.transactions.stored.lists
         numbers = [number for state in LISTED for number in lists[state].rows]
         for start in range(0, len(numbers), RUNS_PER_BATCH):
             if start:
