@@ -5,11 +5,11 @@ import socket
 import ssl
 from collections import Counter
 from contextlib import ExitStack, closing, suppress
-from itertools import count
 
 import pytest
 
 from raftcoord.server.connections import listener
+from raftcoord.server.connections.admission import SPARE
 from raftcoord.server.connections.listener import Listener, bind, listen
 from raftcoord.server.flow.handshakes import HandshakeQueue
 from tests.certificates import CertificateFolder
@@ -140,21 +140,28 @@ def test_silent_client_delays_no_other_and_is_closed(run, server_context, monkey
     assert run(beside_a_silent_client()) == b""
 
 
+def test_crowd_waits_in_the_backlog_of_the_system(run, server_context, monkeypatch):
+    async def crowd():
+        with closing(Port(server_context, monkeypatch)) as port:
+            for _ in range(4 * SPARE):
+                port.connect().sendall(hello())
+            await port.run(30)
+            return len(port.listener._queue)
+
+    assert 0 < run(crowd()) <= SPARE
+
+
 def test_mean_follows_the_handshakes_of_the_event_loop(run, server_context, monkeypatch):
     async def connect():
-        queue = HandshakeQueue(count().__next__)  # each step takes a second
-        before = queue.mean
-        queue.measure(server_context)
-        trusting = ssl.create_default_context()
-        trusting.check_hostname = False
-        trusting.verify_mode = ssl.CERT_NONE
-        async with await asyncio.start_server(
-            lambda _, writer: writer.close(), "127.0.0.1", ssl=server_context
-        ) as server:
-            address = server.sockets[0].getsockname()
-            reader, writer = await asyncio.open_connection(*address, ssl=trusting)
-            await reader.read()
-            writer.close()
-        return queue.mean - before
+        with closing(Port(server_context, monkeypatch)) as port:
+            before = port.listener._queue.mean
+            trusting = ssl.create_default_context()
+            trusting.check_hostname = False
+            trusting.verify_mode = ssl.CERT_NONE
+            _, writer = await asyncio.open_connection(*port.socket.getsockname(), ssl=trusting)
+            await until(lambda: port.server.open_connections)
+            writer.transport.abort()
+            await until(lambda: not port.server.open_connections)
+            return port.listener._queue.mean < before  # by this clock, it has taken no time
 
-    assert run(connect()) > 0
+    assert run(connect())
