@@ -11,6 +11,7 @@ under a false `sys.platform`.
 import errno
 import io
 import os
+import select
 import signal
 import socket
 import sys
@@ -38,6 +39,8 @@ On macOS, that is CLOCK_MONOTONIC; see clock_gettime(3).
 """
 NO_SUCH_NAME: Final = (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME))
 """Errors by which the name server says that a name has no address. FreeBSD lacks the second."""
+PEER_HAS_CLOSED: Final[int] = getattr(select, "POLLRDHUP", 0)
+"""The event of `poll` for a closed connection with unread input. Only Linux has it."""
 
 LONGEST_WAIT: Final = 0.1 if WINDOWS else None
 """Seconds for which a thread may wait for a lock without delaying Ctrl-C; None for no limit.

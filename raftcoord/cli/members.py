@@ -37,8 +37,8 @@ def show_cluster(client: Client, as_json: bool) -> None:
 
     Queries all --nodes and the members that they list. Exit status 1 if there is a problem, even
     one of an application, or if an address leads to another cluster. Warnings also start with `!`,
-    but exit 0: those about a missing memory budget, too little memory for it, or a replaced file.
-    Before you stop a node, use `cluster can-stop` instead.
+    but exit 0: those about a missing memory budget, too little memory or processor time, or a
+    replaced file. Before you stop a node, use `cluster can-stop` instead.
     """
     responses = ask_members(client, _PATH, _addresses)
     if not responses.views:

@@ -69,7 +69,7 @@ def _with_keys(command: _Command) -> _Command:
 )
 @_with_keys
 def serve(config: str | None, init: bool, join: bool, auto: bool, dev: bool, **keys: Any) -> None:
-    """Run a node until SIGTERM or Ctrl-C. A second signal ends the wait of --node-stop-wait."""
+    """Run a node until SIGTERM or Ctrl-C. A second signal ends its waits for peers and clients."""
     require_posix()
     given = {name.replace("__", "."): value for name, value in keys.items() if value is not None}
     try:

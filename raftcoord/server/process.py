@@ -17,7 +17,6 @@ from raftcoord.consensus.bootstrap.startup import rejoin_advice
 from raftcoord.consensus.environment import Environment, RealEnvironment, memory_hint
 from raftcoord.consensus.node import MemberAddress, Node, NodeSettings
 from raftcoord.consensus.settings import CoreSettings, Start
-from raftcoord.consensus.status import NodeStatus
 from raftcoord.errors import DataDamaged, DataMissing, RaftcoordError
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.machine.successor import token_floor
@@ -455,18 +454,14 @@ class Process:
                 await self.members.transfer(self.restarts.successor)
 
     async def _let_clients_move(self, hurry: asyncio.Event) -> None:
-        """Serve the clients while they connect to other nodes, if this one is of use to them."""
-        context, status = self.app.context, self.node.status()
+        """Serve the clients while they connect to other nodes, unless this node is alone."""
+        context = self.app.context
         context.standbys.shrink_to(0)  # no client may move here
-        if not context.departure or not status.ready or not _has_connected_peer(status):
-            return
-        await _completes(context.departure.wait(self.config.id), hurry)
-        if self.node.status().term != status.term:  # this node may have won an election
+        has_peers = any(peer.connected for peer in self.node.status().peers.values())
+        if context.departure and has_peers:
+            await _completes(context.departure.wait(self.config.id), hurry)
+            # The first transfer may have failed, or this node may have won an election since.
             await self._transfer_leadership()
-
-
-def _has_connected_peer(status: NodeStatus) -> bool:
-    return any(peer.connected for peer in status.peers.values())
 
 
 def _quotas(limits: LimitsConfig, now: Callable[[], float]) -> Quotas | None:

@@ -1,6 +1,7 @@
 """Signals to real nodes with `node.stop_wait`, and their probe over HTTP."""
 
 import signal
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,6 +12,11 @@ from tests.cluster.own_nodes import NAMES, OwnNodes
 from tests.platforms import require_linux
 
 WAITING = ("--init", "--node-stop-wait", "1h")
+CAN_MOVE = (
+    b"GET /v1/stream HTTP/1.1\r\nHost: 127.0.0.1\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
+    b"Raftcoord-Can-Move: true\r\n\r\n"
+)
 
 
 @pytest.fixture
@@ -58,3 +64,18 @@ def test_only_the_probe_with_reached_waits_for_other_followers(nodes: OwnNodes) 
     assert nodes.ask("n2", "/readyz?reached=yes")[0] == 400
     nodes.stop("n3")
     wait_for(lambda: probe() == (200, None), "n2 ignores the dead node")
+
+
+def test_second_signal_ends_the_wait_for_clients(nodes: OwnNodes) -> None:
+    nodes.start(*NAMES, flags=("--init",))
+    nodes.ready(*NAMES)
+    node = nodes.running["n1"]
+    with socket.create_connection(("127.0.0.1", nodes.ports["n1"][1]), timeout=60) as client:
+        client.sendall(CAN_MOVE)
+        received = client.recv(4096)
+        assert received.startswith(b"HTTP/1.1 101")
+        node.process.send_signal(signal.SIGTERM)
+        assert b"stopping" in client.recv(4096)
+        node.process.send_signal(signal.SIGTERM)
+        assert node.ended()[0] == 0
+    assert "before its clients have moved" not in node.log.read_text()

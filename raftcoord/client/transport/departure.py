@@ -34,8 +34,8 @@ async def move_when_asked(
     """Wait until the node of a stream is stopping, move to another if possible, and tell it so.
 
     Args:
-        find_ways: returns the ways to other nodes in the order to try them; none if the client no
-            longer sends its requests over this stream.
+        find_ways: returns the ways to other nodes in the order to try them; none if the client has
+            another connection already.
         replace: takes the new connection.
         unreachable: `Dialer.UNREACHABLE`.
     """

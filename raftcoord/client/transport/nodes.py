@@ -411,7 +411,8 @@ class Nodes:
     async def _ways_from(self, stream: Stream) -> list[Way]:
         """Return the ways from a node that is stopping to another; see `move_when_asked`."""
         status = await self._read_status(stream) or {}
-        if stream not in self._connections:
+        # A client without a connection may return to this stream; see `suspect`.
+        if self._connections and stream not in self._connections:
             return []
         self._avoid(stream.url)  # it stays in the list, because it may be a load balancer's
         urls = self._in_order() + (member_urls(stream, status) if "peers" in status else [])

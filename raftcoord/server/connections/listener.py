@@ -23,6 +23,7 @@ from raftcoord.errors import CannotListen, PortReserved
 from raftcoord.server.connections.admission import SPARE
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.flow.handshakes import HandshakeQueue
+from raftcoord.system import PEER_HAS_CLOSED
 
 HANDSHAKE_TIMEOUT: Final = 5.0
 """Seconds allowed for the client's hello, for the rest of the handshake, and for the shutdown."""
@@ -146,7 +147,7 @@ class Listener:
 
 def _has_left(connection: socket.socket) -> bool:
     """Return whether the client has closed the connection. OpenSSL would still answer its hello."""
-    return _poll(connection, getattr(select, "POLLRDHUP", select.POLLHUP))  # the first is Linux's
+    return _poll(connection, PEER_HAS_CLOSED)
 
 
 def _poll(connection: socket.socket, event: int) -> bool:

@@ -187,7 +187,7 @@ WARNINGS: Final = {
     ),
     "processor-short": (
         "{node} is short of processor time, and gets {percent} % of a core; that can also cause"
-        " slow syncs and elections: give it a whole core, or reduce its load"
+        " slow syncs and elections: reduce its load, or give it more processor time"
     ),
     "memory-below-budget": _BELOW + " needs {needed_mib} MiB: " + _MORE_MEMORY,
     "memory-below-history": (

@@ -1,5 +1,6 @@
 """A node that is stopping serves its holders until they have moved to another node."""
 
+import asyncio
 import math
 
 import pytest
@@ -8,6 +9,7 @@ from chaos.simulation.clients.library import VirtualClient
 from chaos.simulation.cluster.members import HTTP_PORT
 from raftcoord.client.transport import dialer, standby
 from raftcoord.client.transport.handshakes import PATIENCE
+from raftcoord.errors import TransferFailed
 from raftcoord.server.flow import departure
 from raftcoord.server.flow.departure import STUCK_AFTER
 
@@ -19,6 +21,7 @@ QUICK = 0.5
 
 def hold(scene, host="holder", **options):
     grant = scene.start(host, lambda client: client.lock(host, **options).acquire()).result()
+    nodes_of(scene, host)._standby.delays_moves = True  # it does not follow the leader by itself
     scene.run(0.1)
     return grant
 
@@ -172,3 +175,67 @@ def test_client_tries_again_after_it_has_abandoned_its_attempts(scene, queues, m
     queues.delay = lambda _: 0.0
     scene.world.until(lambda: took, PATIENCE, "the exit")
     assert not nodes_of(scene).available().url.endswith(f":{port_of(scene, former)}")
+
+
+def test_stuck_clients_do_not_keep_the_others_from_moving(scene, queues, monkeypatch):
+    monkeypatch.setattr(departure, "AT_ONCE", 2)
+    former = scene.world.leader()
+    for number in range(4):
+        hold(scene, f"holder-{number}")
+    streams = [nodes_of(scene, host).available() for host in scene.clients]
+    for stream in streams[:2]:
+        stream.asked_to_move = asyncio.Event()  # its task waits for the former event
+    assert STUCK_AFTER < stop(scene, former) < 2 * STUCK_AFTER + QUICK
+    assert all(nodes_of(scene, f"holder-{number}").available() for number in (2, 3))
+
+
+@pytest.mark.parametrize("delay", [0.001, 0.05, 0.2])
+def test_stop_just_after_a_stall_of_the_followers_waits_for_holders(scene, queues, delay):
+    grants = [hold(scene, f"holder-{number}", ttl=3) for number in range(6)]
+    former = scene.world.leader()
+    queues.delay = lambda _: 4.0
+    followers = sorted(scene.world.members.keys() - {former})
+    for member in followers:
+        scene.world.pause(member)
+    scene.run(0.9)
+    for member in followers:
+        scene.world.resume(member)
+    scene.run(delay)
+    stop(scene, former)
+    scene.run(6)
+    assert all(grant.remaining() > 0 for grant in grants)
+
+
+def test_node_transfers_its_leadership_again_after_the_wait(scene, queues, monkeypatch):
+    async def fail_once(target):
+        monkeypatch.setattr(process.members, "transfer", transfer)
+        raise TransferFailed("no voter has responded", leader=former, member=target)
+
+    hold(scene)
+    queues.delay = lambda _: 2.0
+    former = scene.world.leader()
+    process = scene.world.members[former].process
+    transfer = process.members.transfer
+    monkeypatch.setattr(process.members, "transfer", fail_once)
+    stop(scene, former)
+    assert process.node.status().leader not in (None, former)
+
+
+def test_node_that_is_stopping_is_not_ready(scene, queues):
+    hold(scene)
+    queues.delay = lambda _: 4.0
+    stream = nodes_of(scene).available()
+    begin_stop(scene, scene.world.leader())
+    scene.run(QUICK)
+    response = scene.start("holder", lambda _: stream.request("GET", "/readyz")).result()
+    assert (response.status, response.value["reason"]) == (503, "stopping")
+
+
+def test_last_node_does_not_wait(scene, queues):
+    hold(scene)
+    queues.delay = lambda _: math.inf
+    last = scene.world.leader()
+    for member in scene.world.members.keys() - {last}:
+        scene.world.kill(member)
+    scene.run(0.1)
+    assert stop(scene, last) < STUCK_AFTER
