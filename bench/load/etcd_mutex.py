@@ -8,23 +8,38 @@ Sources: etcd's client/v3/concurrency/mutex.go, api/etcdserverpb/rpc.proto and v
 from __future__ import annotations
 
 from collections.abc import Callable
-from random import randrange
 
 from bench.load.dialects import Conversation, Dialect, Response, UnexpectedResponse
-from bench.load.grpc import GrpcConnection, call, field
+from bench.load.grpc import GrpcConnection, call, field, first_varint
 
 OPERATIONS = ("lock", "queue")
 _DELETE = b"/etcdserverpb.KV/DeleteRange"
 _COMPARE_CREATION, _ASCENDING, _SORT_BY_CREATION = 1, 1, 2
+_ID_TAG = bytes([2 << 3])
 _SUCCEEDED = _DELETED_ONE = field(2, 1)
+
+
+def fields_of(body: bytes) -> bytes:
+    """Return the encoded fields that follow the header in a response; none if the call failed."""
+    message = body[5:]  # without gRPC's prefix
+    return message[2 + message[1] :] if message else b""
 
 
 def _expect(what: str, start: bytes, response: Response) -> None:
     """Raise UnexpectedResponse unless the fields after the message's header begin with `start`."""
-    message = response[1][5:]  # without gRPC's prefix
-    fields = message[2 + message[1] :] if message else b""
-    if not fields.startswith(start):
+    if not fields_of(response[1]).startswith(start):
         raise UnexpectedResponse(what, response)
+
+
+def lease_grant(ttl: int) -> bytes:
+    """Return the request for a lease. The server chooses its id, as raftcoord requires."""
+    return call(b"/etcdserverpb.Lease/LeaseGrant", field(1, ttl))
+
+
+def granted_lease(response: Response) -> int:
+    """Return the id in the response to `lease_grant`. Raises UnexpectedResponse."""
+    _expect("lease", _ID_TAG, response)
+    return first_varint(fields_of(response[1])[len(_ID_TAG) :])
 
 
 class EtcdMutex(Dialect):
@@ -38,10 +53,7 @@ class EtcdMutex(Dialect):
         return {"lock": self._own, "queue": self._contended}
 
     def setup(self, operation: str = "") -> Conversation:
-        self._lease = randrange(1, 1 << 63)
-        lease = field(2, self._lease)
-        grant = call(b"/etcdserverpb.Lease/LeaseGrant", field(1, self.ttl), lease)
-        _expect("lease", lease, (yield grant))
+        self._lease = granted_lease((yield lease_grant(self.ttl)))
         self.rename(self.name)
 
     def rename(self, name: str) -> None:

@@ -10,6 +10,7 @@ import asyncio
 import copy
 import itertools
 import math
+import ssl
 from collections import Counter, deque
 from dataclasses import dataclass, field
 from time import perf_counter
@@ -98,9 +99,17 @@ class Flood:
         dialect: the callers' requests, after its setup. With etcd, all callers share its lease.
         rate: cycles that arrive per second; 0 if each caller begins its next cycle at once.
         patience: seconds after which a caller abandons its request and reconnects.
+        tls: the context for the connections; None for plain text.
     """
 
-    def __init__(self, dialect: Dialect, rate: float = 0, patience: float = math.inf) -> None:
+    def __init__(
+        self,
+        dialect: Dialect,
+        rate: float = 0,
+        patience: float = math.inf,
+        tls: ssl.SSLContext | None = None,
+    ) -> None:
+        self._tls = tls
         self._dialect = dialect
         self._rate = rate
         self._patience = patience
@@ -161,7 +170,9 @@ class Flood:
         caller = _Caller(self, self._dialect)
         self._callers.add(caller)
         loop = asyncio.get_running_loop()
-        await loop.create_connection(lambda: caller.connection, *self._dialect.address)
+        await loop.create_connection(
+            lambda: caller.connection, *self._dialect.address, ssl=self._tls
+        )
         self.free(caller)
 
     def _connected(self, task: asyncio.Task[None]) -> None:

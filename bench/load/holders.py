@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import ssl
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -23,6 +24,7 @@ class Holder:
 
     Args:
         keeps_connection: false opens a new connection for each request, as curl does.
+        tls: the context for its connections; None for plain text.
 
     Attributes:
         latencies: seconds until each renewal succeeded or was given up, including retries.
@@ -30,11 +32,14 @@ class Holder:
             work, even if the lease still exists.
     """
 
-    def __init__(self, dialect: Dialect, keeps_connection: bool) -> None:
+    def __init__(
+        self, dialect: Dialect, keeps_connection: bool, tls: ssl.SSLContext | None = None
+    ) -> None:
         self.keeps_connection = keeps_connection
         self.latencies: list[float] = []
         self.lost = False
         self._dialect = dialect
+        self._tls = tls
         self._socket: socket.socket | None = None
         self._expires = 0.0
 
@@ -75,11 +80,19 @@ class Holder:
             self._socket.close()
             self._socket = None
 
+    def _connect(self) -> socket.socket:
+        plain = socket.create_connection(self._dialect.address, self._dialect.ttl)
+        if self._tls is None:
+            return plain
+        # Otherwise the request would wait for the acknowledgement of the handshake's last message.
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return self._tls.wrap_socket(plain, server_hostname=self._dialect.address[0])
+
     def _converse(self, conversation: Conversation) -> None:
         """Send the conversation's only request. Raises OSError unless it succeeds."""
         try:
             if self._socket is None:
-                self._socket = socket.create_connection(self._dialect.address, self._dialect.ttl)
+                self._socket = self._connect()
             self._socket.sendall(next(conversation))
             with HTTPResponse(self._socket) as response:
                 response.begin()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import gc
 import math
+import ssl
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from functools import partial
@@ -17,13 +18,15 @@ from typing import NamedTuple
 from msgspec import structs
 
 from bench.errors import BenchError
-from bench.load.dialects import DIALECTS, Dialect
+from bench.load.busy_grpc import BusyProgram, GrpcFlood
+from bench.load.dialects import DIALECTS
 from bench.load.flood import Flood, Window
 from bench.load.generator import run_fast
 from bench.load.holders import Holder, holding
 from bench.load.wire import allow_connections
 from bench.report.results import OURS, Sample
 from bench.scenarios.loads import temporary_cluster
+from bench.scenarios.production import WITH_TLS
 from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.stats import percentile
 from bench.systems import KINDS
@@ -47,6 +50,8 @@ class Load(NamedTuple):
         patience: seconds after which a caller abandons its request and reconnects.
         min_goodput: share of the capacity that must remain.
         keepalive_limit: milliseconds below which the p99 of keepalives must stay.
+        has_tls: whether callers, holders and nodes use TLS.
+        is_grpc: whether the callers send etcd's locks through gRPC; see `busy_grpc`.
     """
 
     callers: int
@@ -54,6 +59,8 @@ class Load(NamedTuple):
     patience: float = math.inf
     min_goodput: float = 0.8
     keepalive_limit: float = 1_000
+    has_tls: bool = False
+    is_grpc: bool = False
 
 
 LOADS = {
@@ -62,6 +69,9 @@ LOADS = {
     "impatient callers": Load(
         8_000, factor=3, patience=1, min_goodput=0.31, keepalive_limit=math.inf
     ),
+    "immediate retries, TLS": Load(2_000, has_tls=True),
+    "gRPC": Load(2_000, is_grpc=True),
+    "gRPC, TLS": Load(2_000, has_tls=True, is_grpc=True),
 }
 
 
@@ -78,7 +88,9 @@ def missed_targets(load: Load, sample: Sample) -> dict[str, int]:
     return {error: int(count) for error, count in counts.items() if count}
 
 
-def summarize(capacity: float, window: Window, holders: Sequence[Holder], elections: int) -> Sample:
+def summarize(
+    capacity: float, window: Window, holders: Sequence[Holder | BusyProgram], elections: int
+) -> Sample:
     """Return the figures of one overload. `capacity` is in cycles per second."""
     return Sample(
         window.cycles_per_second,
@@ -97,8 +109,8 @@ def _milliseconds(seconds: Sequence[float], share: float) -> float | None:
     return percentile(sorted(seconds), share) * 1000 if seconds else None
 
 
-async def _capacity(dialect: Dialect, seconds: float) -> float:
-    with closing(Flood(dialect)) as flood:
+async def _capacity(flood: Flood | GrpcFlood, seconds: float) -> float:
+    with closing(flood):
         await flood.connect(CALLERS)
         await flood.run(WARMUP / 4)
         window = await flood.run(seconds)
@@ -107,31 +119,54 @@ async def _capacity(dialect: Dialect, seconds: float) -> float:
     return window.cycles_per_second
 
 
-async def _overload(flood: Flood, load: Load, holders: Sequence[Holder], seconds: float) -> Window:
+async def _overload(
+    flood: Flood | GrpcFlood, load: Load, holders: Sequence[Holder], seconds: float
+) -> Window:
     with closing(flood):
         await flood.connect(load.callers)
         with holding(holders):
             await flood.run(WARMUP)
-            return await flood.run(seconds)
+            window = await flood.run(seconds)
+            if isinstance(flood, GrpcFlood):
+                await flood.confirm_leases()
+            return window
+
+
+def _context(cluster: System, protocol: str) -> ssl.SSLContext | None:
+    if not cluster.ca:
+        return None
+    context = ssl.create_default_context(cafile=cluster.ca)
+    context.set_alpn_protocols([protocol])
+    return context
 
 
 def measure(plan: Plan, load: Load, system: System, number: int) -> Sample:
     """Take one sample. Raises OSError or ClusterError."""
     allow_connections(load.callers)  # before the nodes start, which inherit the limit
     seconds = max(plan.seconds, SHORTEST_WINDOW)
-    with temporary_cluster(KINDS[system.name], system) as cluster:
-        dialect = partial(DIALECTS[system.name], f"{HOST}:{cluster.settle().port}", "overload")
-        holders = [Holder(dialect(TTL), keeps) for keeps in (True, False) * HOLDERS]
+    kind = (WITH_TLS if load.has_tls else KINDS)[system.name]
+    with temporary_cluster(kind, system) as cluster:
+        leader, tls = cluster.settle(), _context(cluster, "http/1.1")
+        dialect = partial(DIALECTS[system.name], f"{HOST}:{leader.port}", "overload")
+        holders = [Holder(dialect(TTL), keeps, tls) for keeps in (True, False) * HOLDERS]
         locks, term = dialect(LOCK_TTL), cluster.term()
-        Holder(locks, keeps_connection=False).acquire()  # etcd's locks need a lease
+        Holder(locks, keeps_connection=False, tls=tls).acquire()  # etcd's locks need a lease
+
+        def new_flood(rate: float = 0, patience: float = math.inf) -> Flood | GrpcFlood:
+            if not load.is_grpc:
+                return Flood(locks, rate, patience, tls)
+            host = f"{HOST}:{leader.load_port or leader.port}"
+            return GrpcFlood(host, ttl=TTL, lock_ttl=LOCK_TTL, tls=_context(cluster, "h2"))
+
         gc.disable()  # a collection would also pause the holders
         try:
-            capacity = run_fast(_capacity(locks, seconds / 2))
-            flood = Flood(locks, load.factor * capacity, load.patience)
+            capacity = run_fast(_capacity(new_flood(), seconds / 2))
+            flood = new_flood(load.factor * capacity, load.patience)
             window = run_fast(_overload(flood, load, holders, seconds))
         finally:
             gc.enable()
-        sample = summarize(capacity, window, holders, cluster.term() - term)
+        programs = flood.programs if isinstance(flood, GrpcFlood) else []
+        sample = summarize(capacity, window, [*holders, *programs], cluster.term() - term)
     if system.name != OURS:
         return sample
     return structs.replace(sample, errors={**window.errors, **missed_targets(load, sample)})

@@ -10,6 +10,7 @@ from msgspec import structs
 
 from bench import folders
 from bench.load import holders
+from bench.load.busy_grpc import BusyProgram
 from bench.load.dialects import RaftcoordDialect
 from bench.load.flood import Flood, Window
 from bench.load.holders import Holder
@@ -18,13 +19,19 @@ from bench.report.pages import fill
 from bench.report.results import OURS, Figure, Sample, read
 from bench.scenarios import overload
 from bench.scenarios.overload import LOADS, Load, missed_targets, summarize
+from bench.scenarios.production import WITH_TLS
+from bench.scenarios.scenario import Plan
 from bench.systems import KINDS
 from bench.systems.raftcoord import Raftcoord
+from bench.systems.tls import TlsRaftcoord
 from tests.bench.samples import results
 from tests.bench.stub import HANG_UP, SILENCE, LockServer, response
+from tests.server.grpc.harness import serving
+from tests.server.harness import in_loop
 
 GOOD = Sample(800, of_capacity=0.8, keepalive_p99=999, lost_kept=0, lost_new=0, elections=0)
 OK, GONE = response(200, {"id": 1}), response(404, {"type": "not-found"})
+PATIENT = "[raft]\nelection_timeout = 3\n"
 REJECTED = response(503, {"type": "overloaded"})
 
 
@@ -135,11 +142,24 @@ def test_the_manual_shows_zero_goodput_and_the_losses_of_the_worst_round(tmp_pat
     assert "| storm | raftcoord | 800 | 0% | 999 | 0 | 5 | 0 |" in page.read_text()
 
 
+@in_loop
+async def test_a_grpc_program_loses_a_lease_that_the_node_has_ended() -> None:
+    stop = asyncio.Event()
+    stop.set()
+    async with serving() as (server, client):
+        with closing((program := BusyProgram(ttl=2)).connection):
+            await program.connection.connect(("127.0.0.1", server.port), tls=None)
+            await program.acquire()
+            await client("LeaseRevoke", ID=program.lease)
+            await program.hold(stop)
+    assert program.lost
+
+
 class PatientCluster(Raftcoord):
     """Nodes that start no election because of other load on the machine."""
 
     def __init__(self, folder: Path) -> None:
-        super().__init__(folder, "[raft]\nelection_timeout = 3\n")
+        super().__init__(folder, PATIENT)
 
 
 @pytest.mark.slow
@@ -162,3 +182,18 @@ def test_a_real_run_measures_each_system_and_fails_only_for_our_missed_target(
     for figure in found.figures:
         (sample,) = figure.samples
         assert sample.value > 0 < sample.keepalive_p99
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_grpc", [False, True])
+def test_an_overload_with_tls_is_served_and_costs_no_lease(
+    is_grpc: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    load = Load(200, min_goodput=0, keepalive_limit=math.inf, has_tls=True, is_grpc=is_grpc)
+    monkeypatch.setattr(overload, "TTL", 60)
+    monkeypatch.setattr(overload, "WARMUP", 0.1)
+    monkeypatch.setattr(overload, "SHORTEST_WINDOW", 2)
+    monkeypatch.setitem(WITH_TLS, OURS, lambda folder: TlsRaftcoord(folder, PATIENT))
+    sample = overload.measure(Plan(), load, Raftcoord(tmp_path), 0)
+    assert sample.errors == {}
+    assert sample.value > 0 < sample.keepalive_p99

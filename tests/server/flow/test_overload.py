@@ -3,20 +3,25 @@
 import asyncio
 import re
 import socket
-from contextlib import ExitStack, closing
+import ssl
+from contextlib import ExitStack, asynccontextmanager, closing
 
 import pytest
 
+from cluster.harness.grpc_client import GrpcClient
+from raftcoord.server.config.sections import TlsConfig
 from raftcoord.server.connections.listener import ACCEPTS_PER_TURN, Listener, bind, listen
 from raftcoord.server.flow.start_queue import CAPACITY, STARTS_PER_TURN
+from raftcoord.server.operations.certificates.loading import Certificates
 from raftcoord.server.operations.telemetry.metrics import render
+from tests.cli.helpers import init
 from tests.server import harness
 from tests.server.connections.helpers import message
 from tests.server.flow.wires import RELEASE, UPGRADE, close, connect, frame
-from tests.server.grpc.harness import serving
 from tests.server.harness import in_loop, served, until
 
 BACKLOG_TURNS = 60
+LENGTH = re.compile(rb"Content-Length: (\d+)")
 PUT = ("PUT", "/v1/keys/a", {"value": 1})
 URGENT = [
     RELEASE,
@@ -88,17 +93,79 @@ async def test_a_stream_opens_at_a_full_queue():
         await close(server, [wire])
 
 
+@pytest.fixture(scope="module")
+def certificates(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("certificates")
+    assert init(folder, "--node", "n1").exit_code == 0
+    return TlsConfig(*(str(folder / name) for name in ("n1.pem", "n1.key", "ca.pem")))
+
+
+@asynccontextmanager
+async def listening(certificates):
+    """Run a server behind a node's listener, with TLS unless `certificates` is None."""
+    server, port = harness.Harness(), bind("127.0.0.1", 0)
+    listen(port)
+    server.port, manager = port.getsockname()[1], harness.opened(server)
+    context = certificates and Certificates(certificates, "n1").http_context
+    try:
+        with closing(Listener(port, manager, context)):
+            yield server
+    finally:
+        await manager.shutdown(0.1)
+        server.gateway.abort()
+
+
+def client_context(certificates, protocol):
+    context = ssl.create_default_context(cafile=certificates.ca)
+    context.set_alpn_protocols([protocol])
+    return context
+
+
+async def passes_the_queue(server, request):
+    """Return whether a request that has not begun yet ends before a long queue does."""
+    server.context.starts._is_behind = lambda: True
+    fill_queue(server)
+    await request
+    has_passed = server.context.starts.length > 0
+    await until(lambda: not server.context.starts.length)
+    return has_passed
+
+
 @in_loop
-async def test_a_grpc_keepalive_passes_a_put():
-    async with serving() as (server, client):
-        server.context.starts._is_behind = lambda: True
-        fill_queue(server)
-        put = asyncio.create_task(client("Put", key=b"a"))
-        await client("LeaseKeepAlive", ID=1)
-        assert server.context.starts.length
-        assert not put.done()
-        await put
-        assert not server.context.starts.length
+async def test_only_urgent_requests_pass_the_queue_with_tls(certificates):
+    async def exchange(request):
+        writer.write(message(*request))
+        head = await reader.readuntil(b"\r\n\r\n")
+        assert b"overloaded" not in await reader.readexactly(int(LENGTH.search(head)[1]))
+
+    async with listening(certificates) as server:
+        tls = client_context(certificates, "http/1.1")
+        reader, writer = await asyncio.open_connection("127.0.0.1", server.port, ssl=tls)
+        with closing(writer):
+            for request in (*URGENT[:4], *ORDINARY[:2]):
+                has_passed = await passes_the_queue(server, exchange(request))
+                assert has_passed == (request in URGENT), request
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+@in_loop
+async def test_only_urgent_grpc_calls_pass_the_queue(has_tls, certificates):
+    async with listening(certificates if has_tls else None) as server:
+        client, tls = GrpcClient({}), client_context(certificates, "h2") if has_tls else None
+        client.transport, _ = await asyncio.get_running_loop().create_connection(
+            lambda: client, "127.0.0.1", server.port, ssl=tls
+        )
+        with closing(client.transport):
+            await client("Range", key=b"a")
+            assert await passes_the_queue(server, client("Unlock", key=b"a"))
+            assert not await passes_the_queue(server, client("Range", key=b"a"))
+            put = asyncio.create_task(client("Put", key=b"a"))
+            keepalive = asyncio.create_task(client("LeaseKeepAlive", ID=1))
+            has_passed = asyncio.create_task(passes_the_queue(server, keepalive))
+            await keepalive
+            assert not put.done()
+            assert await has_passed
+            await put
 
 
 @pytest.mark.parametrize("departure", ["close", "reset", "close stream", "cancel"])
