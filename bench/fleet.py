@@ -1,22 +1,23 @@
-"""The cost of idle lock holders, and their leases in a failover: `python3 -m bench.fleet 5000`.
+"""Idle lock holders that start at once, and then meet a failure: `python3 -m bench.fleet 5000`.
 
 It measures the figures in docs/operate/capacity.md. Each holder has its own connections and
-session.
+session. It exits with 1 if a lease is lost, or if the start causes an election or does not end.
 """
 
 from __future__ import annotations
 
 import argparse
-import asyncio
-import gc
-import random
+import math
+import os
 import signal
 import ssl
 import sys
 from collections import Counter
-from collections.abc import Sequence
-from statistics import mean
-from time import monotonic
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from time import monotonic, sleep
 from typing import NamedTuple
 
 from cluster import bootstrap
@@ -24,168 +25,268 @@ from cluster import bootstrap
 if __name__ == "__main__":
     bootstrap.enter("runtime")
 
+from bench.errors import BenchError
 from bench.folders import DATA, data_folder
-from bench.load.generator import run_fast
-from bench.load.idle_holders import Fleet, IdleHolder
-from bench.load.wire import allow_connections
+from bench.load.fleet_processes import Census, FleetProcesses
+from bench.load.holder_nodes import Fleet
+from bench.systems.key_exchange import negotiated_group
 from bench.systems.nodes import HOST, Node, System, running
 from bench.systems.raftcoord import Raftcoord
+from bench.systems.restarts import restart_each_node
 from bench.systems.tls import TlsRaftcoord
-from raftcoord.client.leases import renewal_interval
-from raftcoord.client.transport.standby import SPREAD
-from raftcoord.incremental import batches
+from raftcoord.client.transport.standby import PONG_TIMEOUT, SPREAD
 
-AT_ONCE = 10
-"""Holders that start together."""
-STARTS_PER_SECOND = 120
-"""Each start costs two handshakes, and both of their ends share this machine's cores."""
 SETTLE_TIMEOUT = 4 * SPREAD[1]
 """Seconds for the holders to move to the leader, and then to open their standbys."""
+PROGRESS_INTERVAL = 10.0
+"""Seconds between two lines of progress."""
+LAG_LIMIT = PONG_TIMEOUT
+"""Seconds of a generator's lag that can make its holders give up on a healthy node."""
+FULL = 0.9
+"""Share of a core, or of the machine, from which it counts as fully used."""
 
 
-class Load(NamedTuple):
-    """The load on a node while the holders are idle.
-
-    Attributes:
-        core: share of one core that it uses.
-        memory: MiB by which the holders have made it grow.
-    """
-
-    core: float
-    memory: float
-
-
-class Figures(NamedTuple):
-    """The result of a run.
+class Phase(NamedTuple):
+    """The figures of one part of a run.
 
     Attributes:
-        leader, follower: their loads before the first failure; the mean of the followers.
-        idle, failover: what the holders have sent before and after the first failure.
-        lost: number of lost leases.
-        lost_before: those of them that were lost before the first failure.
-        least_left: the least seconds that a lease has had left.
+        end: the last census. Its `least_left` and `lag` cover the whole phase.
+        lost: number of leases lost in this phase.
+        elections: number of Raft terms that began.
+        sent: what the holders have sent.
+        nodes: the share of a core that each node has used, the first leader first.
+        generators: the same for each generator process.
+        all_held_after: seconds until each holder had got its lock; None if one has not.
+        failures: the expectations that it has missed, besides lost leases.
     """
 
-    leader: Load
-    follower: Load
-    idle: Counter[str]
-    failover: Counter[str]
+    name: str
+    seconds: float
+    end: Census
     lost: int
-    lost_before: int
-    least_left: float
+    elections: int
+    sent: Counter[str]
+    nodes: list[float]
+    generators: list[float]
+    all_held_after: float | None
+    failures: tuple[str, ...] = ()
 
 
-async def measure(
-    system: System, fleet: Fleet, count: int, seconds: float, faults: Sequence[signal.Signals]
-) -> Figures:
-    """Let holders idle for `seconds`, then send a signal to one leader after another.
+class Run:
+    """A cluster and its holders, which start with the first phase.
 
-    Raises OSError, and TimeoutError if the holders do not settle.
+    Args:
+        rate: holders that start per second; infinite for all at once.
     """
-    leader, followers = system.roles()
-    nodes = (leader, *followers)
-    empty = [node.child.resident_with_children() for node in nodes]
-    holders = [IdleHolder(f"h{n}", fleet, _addresses(leader, followers)) for n in range(count)]
-    async with asyncio.TaskGroup() as group:
-        tasks = []
-        for some in batches(holders, AT_ONCE):
-            pause = asyncio.sleep(len(some) / STARTS_PER_SECOND)
-            await asyncio.gather(pause, *(holder.acquire() for holder in some))
-            tasks += [group.create_task(holder.hold()) for holder in some]
-        await asyncio.sleep(renewal_interval(fleet.ttl))
-        await _settle(holders)
-        fleet.sent.clear()
-        first, *others = await _loads(nodes, empty, seconds)
-        idle = fleet.sent.copy()
-        lost_before = sum(holder.left() <= 0 for holder in holders)
-        for number, fault in enumerate(faults):
-            if number:
-                leader = await asyncio.to_thread(_restart, system, leader)
-                await _settle(holders)
-            leader.child.signal(fault)
-            await asyncio.sleep(max(seconds, fleet.ttl))
-        left = [min(holder.least_left, holder.left()) for holder in holders]
-        for task in tasks:
-            task.cancel()
-    leader.child.kill()  # a frozen one would delay the end
-    return Figures(
-        leader=first,
-        follower=Load(*map(mean, zip(*others, strict=True))),
-        idle=idle,
-        failover=fleet.sent - idle,
-        lost=sum(one <= 0 for one in left),
-        lost_before=lost_before,
-        least_left=min(left),
+
+    def __init__(self, system: System, fleet: Fleet, count: int, rate: float = math.inf) -> None:
+        leader, followers = system.roles()
+        self.nodes = (leader, *followers)
+        self._system = system
+        self._ttl = fleet.ttl
+        self._count = count
+        self._timeout = count / rate + SETTLE_TIMEOUT
+        self._term = system.term()
+        self._lost = 0
+        addresses = [f"{HOST}:{node.port}" for node in self.nodes]
+        self._holders = FleetProcesses(fleet, count, addresses, ca=system.ca, rate=rate)
+
+    def close(self) -> None:
+        """End the holders and the nodes. A frozen node would delay a graceful stop."""
+        self._holders.close()
+        for node in self.nodes:
+            node.child.kill()
+
+    def start(self) -> Phase:
+        """Start the holders, and wait until they are at the leader and have their standbys."""
+        phase = self.settle("start")
+        if phase.elections:
+            return phase._replace(failures=(*phase.failures, "an election took place"))
+        return phase
+
+    def settle(self, name: str) -> Phase:
+        """Wait until each holder is settled, or has lost its lease."""
+
+        def is_settled(census: Census) -> bool:
+            has_renewed = census.term > 0 or not census.holding
+            return census.settled + census.lost == self._count and has_renewed
+
+        deadline = monotonic() + self._timeout
+        phase = self._watch(name, lambda census: is_settled(census) or monotonic() > deadline)
+        if not is_settled(phase.end):
+            return phase._replace(failures=(f"only {phase.end.settled} holders have settled",))
+        return phase
+
+    def idle(self, seconds: float, name: str = "idle") -> Phase:
+        """Let the holders renew."""
+        end = monotonic() + seconds
+        return self._watch(name, lambda _: monotonic() >= end)
+
+    def fail(self, leader: Node, fault: signal.Signals, seconds: float) -> Phase:
+        """Send a signal to the leader, and wait for `seconds`, but at least for a ttl."""
+        leader.child.signal(fault)
+        return self.idle(max(seconds, self._ttl), f"leader gets {fault.name}")
+
+    def restart(self, seconds: float) -> Phase:
+        """Restart each node, and wait as `fail` does. Raises BenchError."""
+
+        def restart_and_wait() -> None:
+            restart_each_node(self._system, self.nodes[::-1], _note)
+            sleep(max(seconds, self._ttl))
+
+        with ThreadPoolExecutor(1) as thread:
+            restart = thread.submit(restart_and_wait)
+            phase = self._watch("rolling restart", lambda _: restart.done())
+        try:
+            restart.result()
+        except BenchError as error:
+            return phase._replace(failures=(str(error),))
+        return phase
+
+    def _watch(self, name: str, is_over: Callable[[Census], bool]) -> Phase:
+        """Take a census every second, until the phase is over."""
+        first = census = self._holders.census()
+        began = noted = monotonic()
+        used, cpu = self._cpu(), [0.0] * len(self.nodes)
+        least_left, lag, all_held_after = first.least_left, first.lag, None
+        while True:
+            sleep(1)
+            census, before, used = self._holders.census(), used, self._cpu()
+            # The processor time of a restarted node begins at 0.
+            cpu = [sum_ + max(b - a, 0) for sum_, a, b in zip(cpu, before, used, strict=True)]
+            least_left, lag = min(least_left, census.least_left), max(lag, census.lag)
+            seconds = monotonic() - began
+            if all_held_after is None and census.holding + census.lost == self._count:
+                all_held_after = seconds
+            if is_over(census):
+                break
+            if monotonic() >= noted + PROGRESS_INTERVAL:
+                noted = monotonic()
+                _note(
+                    f"{name}, {seconds:.0f} s: {census.holding} hold, {census.settled} are settled,"
+                    f" {census.lost} have lost; longest lag {lag:.1f} s"
+                )
+        term, self._term = self._term, max(self._term, census.term)
+        lost, self._lost = census.lost - self._lost, census.lost
+        return Phase(
+            name=name,
+            seconds=seconds,
+            end=census._replace(least_left=least_left, lag=lag),
+            lost=lost,
+            elections=self._term - term,
+            sent=census.sent - first.sent,
+            nodes=[one / seconds for one in cpu],
+            generators=[(b - a) / seconds for a, b in zip(first.cpu, census.cpu, strict=True)],
+            all_held_after=all_held_after,
+        )
+
+    def _cpu(self) -> list[float]:
+        return [node.child.cpu_seconds() for node in self.nodes]
+
+
+def generator_limit(phase: Phase, cores: int) -> str | None:
+    """Return why the load generator may have changed a phase's outcome, or None."""
+    if phase.end.lag >= LAG_LIMIT:
+        return f"it was {phase.end.lag:.1f} s late, which can cost leases"
+    if max(phase.generators) >= FULL:
+        return "it filled a core, so real clients would have asked faster"
+    if sum(phase.generators) + sum(phase.nodes) >= FULL * cores:
+        return f"it filled all {cores} cores together with the nodes, which slows both"
+    return None
+
+
+def describe(phase: Phase) -> str:
+    """Return the figures of a phase, and its verdict."""
+    failures = [f"{phase.lost} leases were lost"] * bool(phase.lost) + list(phase.failures)
+    limit = generator_limit(phase, os.cpu_count() or 1)
+    leader, *followers = (f"{share:.1%}" for share in phase.nodes)
+    closest = 0 if phase.lost else phase.end.least_left
+    return (
+        f"{phase.name}, {phase.seconds:.0f} s: "
+        f"{'FAILED: ' + '; '.join(failures) if failures else 'passed'}\n"
+        f"  {phase.end.holding} hold; lost leases: {phase.lost}; the closest had {closest:.1f} s "
+        f"left; elections: {phase.elections}\n"
+        f"  sent: {dict(phase.sent)}\n"
+        f"  share of a core: first leader {leader}, other nodes {' and '.join(followers)}, "
+        f"generator {sum(phase.generators):.1%}\n"
+        + (
+            f"  the generator was a limit: {limit}"
+            if limit
+            else f"  the generator was no limit: it was at most {phase.end.lag:.1f} s late"
+        )
     )
 
 
-async def _settle(holders: list[IdleHolder]) -> None:
-    """Wait until each holder that has its lease is at the leader, and has its standby."""
-    async with asyncio.timeout(SETTLE_TIMEOUT):
-        while not all(it.left() <= 0 or it.is_settled() for it in holders):  # noqa: ASYNC110
-            await asyncio.sleep(1)
+def _phases(system: System, run: Run, options: argparse.Namespace) -> Iterator[Phase]:
+    empty = [node.child.resident_with_children() for node in run.nodes]
+    yield (start := run.start())
+    if start.all_held_after is not None:
+        print(f"  each holder had got its lock after {start.all_held_after:.0f} s")
+    if options.start_only:
+        return
+    yield run.idle(options.seconds)
+    leader, *followers = (
+        f"{node.child.resident_with_children() - before:.0f}"
+        for node, before in zip(run.nodes, empty, strict=True)
+    )
+    print(f"  MiB more than without holders: {leader}, other nodes {' and '.join(followers)}")
+    if options.rolling:
+        yield run.restart(options.seconds)
+        return
+    fault = signal.SIGSTOP if options.silent else signal.SIGKILL
+    yield run.fail(failed := system.settle(), fault, options.seconds)
+    if options.twice:
+        failed.child.kill()
+        failed.child.wait()
+        failed.child.start()
+        yield run.settle("recovery")
+        yield run.fail(system.settle(), fault, options.seconds)
 
 
-async def _loads(nodes: Sequence[Node], empty: Sequence[float], seconds: float) -> list[Load]:
-    """Measure the nodes for `seconds`. `empty` is their memory without holders."""
-    began = monotonic()
-    used = [node.child.cpu_seconds() for node in nodes]
-    await asyncio.sleep(seconds)
-    return [
-        Load(
-            core=(node.child.cpu_seconds() - before) / (monotonic() - began),
-            memory=node.child.resident_with_children() - memory,
-        )
-        for node, before, memory in zip(nodes, used, empty, strict=True)
-    ]
-
-
-def _restart(system: System, failed: Node) -> Node:
-    """Start a killed or frozen node again, and return the leader."""
-    failed.child.kill()
-    failed.child.wait()
-    failed.child.start()
-    return system.settle()
-
-
-def _addresses(leader: Node, followers: list[Node]) -> list[str]:
-    return [f"{HOST}:{node.port}" for node in (leader, *random.sample(followers, len(followers)))]
+def _note(text: str) -> None:
+    print(f"... {text}", file=sys.stderr)
 
 
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python3 -m bench.fleet", description=__doc__)
+    flag = partial(parser.add_argument, action="store_true")
     parser.add_argument("holders", type=int)
     parser.add_argument("--ttl", type=float, default=15, help="seconds of each lease")
     parser.add_argument("--seconds", type=float, default=30, help="before and after each failure")
-    parser.add_argument("--silent", action="store_true", help="freeze the leader; do not kill it")
-    parser.add_argument("--twice", action="store_true", help="let the next leader fail too")
-    parser.add_argument("--tls", action="store_true", help="for clients and between the nodes")
-    parser.add_argument("--no-standby", action="store_true", help="imitate clients without one")
+    parser.add_argument("--rate", type=float, default=math.inf, help="starts per second")
+    flag("--start-only", help="end after the start")
+    flag("--rolling", help="restart each node as the runbook says; do not kill the leader")
+    flag("--silent", help="freeze the leader; do not kill it")
+    flag("--twice", help="let the next leader fail too")
+    flag("--tls", help="for clients and between the nodes")
+    flag("--no-standby", help="imitate clients without one")
     options = parser.parse_args(arguments)
-    if options.holders < 1 or not (options.seconds > 0 and 2 <= options.ttl <= 3_600):
-        parser.error("the holders and the seconds must be more than 0, and the ttl 2 to 3600")
+    if not (min(options.holders, options.seconds, options.rate) > 0 and 2 <= options.ttl <= 3_600):
+        parser.error("the holders, seconds and rate must be more than 0, and the ttl 2 to 3600")
+    if options.start_only + options.rolling + (options.silent or options.twice) > 1:
+        parser.error("choose one of --start-only, --rolling, and --silent or --twice")
     return options
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Print the figures. Return 1 if a lease was lost."""
+    """Print the figures of each phase. Return 1 if one has failed."""
     options = _parse(arguments)
-    allow_connections(3 * options.holders + AT_ONCE)  # a move to the leader needs a third
-    faults = [signal.SIGSTOP if options.silent else signal.SIGKILL] * (2 if options.twice else 1)
     kind = TlsRaftcoord if options.tls else Raftcoord
+    fleet = Fleet(options.ttl, has_standbys=not options.no_standby)
+    has_failed = False
     with data_folder(DATA) as folder, running([system := kind(folder / "nodes")]):
-        tls = ssl.create_default_context(cafile=system.ca) if options.tls else None
-        fleet = Fleet(options.ttl, tls, has_standbys=not options.no_standby)
-        found = run_fast(measure(system, fleet, options.holders, options.seconds, faults))
-    for name, load in (("leader", found.leader), ("follower", found.follower)):
-        print(f"{name}: {load.core:.1%} of a core, {load.memory:.0f} MiB more than without holders")
-    print(f"sent while idle: {dict(found.idle)}\nsent after the failure: {dict(found.failover)}")
-    print(f"lost leases: {found.lost}; the closest had {max(found.least_left, 0):.1f} s left")
-    if found.lost_before:
-        print(f"{found.lost_before} were lost before the failure; try fewer holders")
-    return int(found.lost > 0)
+        security = "without TLS"
+        if options.tls:
+            context = ssl.create_default_context(cafile=system.ca)
+            group = negotiated_group(system.nodes[0].port, context)
+            security = f"with TLS; key exchange: {group} ({ssl.OPENSSL_VERSION})"
+        print(f"{options.holders} holders {security}", flush=True)
+        with closing(Run(system, fleet, options.holders, options.rate)) as run:
+            for phase in _phases(system, run, options):
+                print(describe(phase), flush=True)
+                has_failed |= bool(phase.lost or phase.failures)
+    return int(has_failed)
 
 
 if __name__ == "__main__":
-    gc.disable()  # a pass would stall all holders at once
     sys.exit(main(sys.argv[1:]))

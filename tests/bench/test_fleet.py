@@ -1,40 +1,91 @@
-"""Imitated holders send what the client sends, and report a lost lease."""
+"""Imitated holders send what the client sends, and the fleet's benchmark judges them correctly."""
 
-import asyncio
+import re
 import signal
 import ssl
+from collections import Counter
+from contextlib import closing, contextmanager
 
 import pytest
 
-from bench import fleet
-from bench.load.idle_holders import Fleet
+from bench import fleet, folders
+from bench.load import fleet_processes
+from bench.load.fleet_processes import Census
+from bench.load.holder_nodes import Fleet
+from bench.systems.key_exchange import negotiated_group
 from bench.systems.nodes import running
 from bench.systems.raftcoord import Raftcoord
 from bench.systems.tls import TlsRaftcoord
-from raftcoord.client.transport import standby
 from tests.cluster.harness import CALM
 
-pytestmark = pytest.mark.slow
+HOLDERS = 20
+WITHOUT_STANDBYS = Fleet(15, has_standbys=False)
 
 
+@contextmanager
+def started(system, holders):
+    with running([system]), closing(fleet.Run(system, holders, HOLDERS)) as run:
+        start = run.start()
+        assert (start.end.holding, start.failures) == (HOLDERS, ())
+        yield run
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("has_majority", [True, False])
 def test_leases_survive_the_leader_only_with_a_majority(has_majority, tmp_path, monkeypatch):
-    with running([system := Raftcoord(tmp_path / "nodes", CALM)]):
-        roles = system.roles()
-        monkeypatch.setattr(system, "roles", lambda: roles)
+    monkeypatch.setattr(fleet_processes, "PER_PROCESS", HOLDERS // 2)
+    with started(Raftcoord(tmp_path / "nodes", CALM), WITHOUT_STANDBYS) as run:
+        leader, follower, _ = run.nodes
+        assert run.idle(4).sent.keys() - {"ping"} == {"keepalive"}  # a slow response causes a ping
         if not has_majority:
-            roles[1][0].child.signal(signal.SIGSTOP)
-        holders = Fleet(15, has_standbys=False)
-        found = asyncio.run(fleet.measure(system, holders, 20, 4, [signal.SIGKILL]))
-    assert found.idle.keys() - {"ping"} == {"keepalive"}  # a slow response causes a ping
-    assert found.lost == (0 if has_majority else 20)
-    assert found.failover["handshake"] >= 20
+            follower.child.signal(signal.SIGSTOP)
+        failover = run.fail(leader, signal.SIGKILL, 0)
+    assert failover.lost == (0 if has_majority else HOLDERS)
+    assert ("FAILED" in fleet.describe(failover)) != has_majority
+    assert bool(failover.elections) == has_majority
+    assert failover.sent["handshake"] >= HOLDERS
 
 
-def test_holders_with_standbys_and_tls_fail_over_without_a_handshake(tmp_path, monkeypatch):
-    monkeypatch.setattr(standby, "FIRST_DELAY", (0, 0))
-    monkeypatch.setattr(standby, "SPREAD", (600, 600))
-    with running([system := TlsRaftcoord(tmp_path / "nodes", CALM)]):
-        holders = Fleet(15, ssl.create_default_context(cafile=system.ca))
-        found = asyncio.run(fleet.measure(system, holders, 20, 1, [signal.SIGKILL]))
-    assert (found.lost, found.failover["handshake"]) == (0, 0)
+@pytest.mark.slow
+def test_holders_with_standbys_and_tls_fail_over_without_a_handshake(tmp_path):
+    holders = Fleet(15, first_delay=(0, 0), spread=(600, 600))
+    with started(TlsRaftcoord(tmp_path / "nodes", CALM), holders) as run:
+        failover = run.fail(run.nodes[0], signal.SIGKILL, 0)
+    assert (failover.lost, failover.sent["handshake"]) == (0, 0)
+
+
+@pytest.mark.slow
+def test_holders_move_when_asked_in_a_rolling_restart(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(fleet, "DATA", tmp_path)
+    monkeypatch.setattr(folders, "in_memory", lambda kind: False)
+    monkeypatch.setattr(fleet, "TlsRaftcoord", lambda folder: TlsRaftcoord(folder, CALM))
+    assert fleet.main([str(HOLDERS), "--tls", "--rolling", "--no-standby", "--seconds", "1"]) == 0
+    report, progress = capsys.readouterr()
+    assert re.search(r"key exchange: (X25519|P-)", report)
+    assert progress.count("with status 0") == 3
+    assert int(re.findall(r"'readyz': (\d+)", report)[-1]) >= HOLDERS
+
+
+@pytest.mark.slow
+def test_the_reported_group_is_the_one_that_the_handshake_uses(tmp_path):
+    with running([system := TlsRaftcoord(tmp_path / "nodes")]):
+        for curve, name in (("prime256v1", "P-256"), ("secp384r1", "P-384")):
+            context = ssl.create_default_context(cafile=system.ca)
+            context.set_ecdh_curve(curve)
+            assert negotiated_group(system.nodes[0].port, context) == name
+
+
+@pytest.mark.parametrize(
+    ("lag", "generators", "nodes", "reason"),
+    [
+        (0.9, [0.5, 0.5], [0.3, 0.1, 0.1], None),
+        (1.0, [0.1], [0.3, 0.1, 0.1], "late"),
+        (0.0, [0.1, 0.95], [0.3, 0.1, 0.1], "a core"),
+        (0.0, [0.4, 0.4], [0.7, 0.2, 0.2], "all 2 cores"),
+    ],
+)
+def test_a_late_or_busy_generator_is_reported_as_a_limit(lag, generators, nodes, reason):
+    census = Census(1, 0, 1, 1, Counter(), (), least_left=10, lag=lag)
+    phase = fleet.Phase("start", 1, census, 0, 0, Counter(), nodes, generators, all_held_after=1)
+    found = fleet.generator_limit(phase, cores=2)
+    assert found is None if reason is None else reason in found
