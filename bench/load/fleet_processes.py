@@ -76,6 +76,8 @@ class FleetProcesses:
             theirs.close()
             self._processes.append(process)
             self._pipes.append(ours)
+        for pipe in self._pipes:
+            pipe.recv()  # it is ready, so that all start together
 
     def census(self) -> Census:
         """Ask all processes. Raises BenchError if one has exited."""
@@ -110,10 +112,13 @@ def _main(
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent ends this process
     gc.disable()  # a pass would stall all holders at once
     allow_connections(8 * len(numbers))
-    tls = ssl.create_default_context(cafile=ca) if ca else None
+    fleet = replace(fleet, tls=ssl.create_default_context(cafile=ca) if ca else None)
+    if fleet.sessions is not None:
+        fleet.sessions.prepare(len(numbers))
     try:
+        pipe.send(None)
         pipe.poll(None)
-        run_fast(_Generator(replace(fleet, tls=tls), addresses).run(pipe, numbers, rate))
+        run_fast(_Generator(fleet, addresses).run(pipe, numbers, rate))
     except* (EOFError, ConnectionError):
         pass  # the parent has exited
 

@@ -10,11 +10,12 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from time import monotonic
 from typing import Any, cast
 
 from bench.load.holder_stream import HolderStream
+from bench.load.holder_tls import TlsSessions
 from raftcoord.client.transport import dialer, standby
 from raftcoord.client.transport.departure import READY
 from raftcoord.client.transport.handshakes import PATIENCE, Handshakes, race
@@ -45,6 +46,11 @@ class Fleet:
     first_delay: tuple[float, float] = standby.FIRST_DELAY
     spread: tuple[float, float] = standby.SPREAD
     sent: Counter[str] = field(default_factory=Counter)
+
+    @cached_property
+    def sessions(self) -> TlsSessions | None:
+        """The source of their TLS sessions; None for plain text."""
+        return None if self.tls is None else TlsSessions(self.tls)
 
 
 class HolderNodes:
@@ -189,9 +195,9 @@ class HolderNodes:
         opened: list[HolderStream] = []
 
         async def attempt() -> bool:
-            stream = HolderStream(address, self._fleet.sent)
+            stream = HolderStream(address, self._fleet.sent, self._fleet.sessions)
             with suppress(OSError):
-                await stream.open(self._fleet.tls)
+                await stream.open()
                 opened.append(stream)
             return True  # a failure needs no second attempt
 
@@ -297,9 +303,9 @@ class HolderNodes:
             self._retry_delay = min(2 * self._retry_delay, standby.LONGEST_RETRY_DELAY)
 
     async def _open_standby(self, address: str) -> bool:
-        stream = HolderStream(address, self._fleet.sent, is_standby=True)
+        stream = HolderStream(address, self._fleet.sent, self._fleet.sessions, is_standby=True)
         try:
-            await stream.open(self._fleet.tls)
+            await stream.open()
         except OSError:
             return False
         if _if_open(self._standby):  # another attempt has succeeded in the same turn

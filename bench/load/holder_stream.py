@@ -10,6 +10,7 @@ from typing import Any, cast
 
 from msgspec import msgpack
 
+from bench.load.holder_tls import TlsSession, TlsSessions
 from raftcoord.client.transport.stream import HEADERS, HEARTBEAT, NOTICE, STATUS, STREAM, Response
 from raftcoord.server.flow import departure, standbys
 
@@ -32,6 +33,7 @@ class HolderStream(asyncio.Protocol):
     Args:
         address: "host:port".
         sent: counts handshakes, pings, and requests by the last part of their path.
+        sessions: the source of its TLS session; None for plain text.
         is_standby: whether it is an unused standby, which sends no pings.
 
     Attributes:
@@ -40,12 +42,21 @@ class HolderStream(asyncio.Protocol):
         on_notice: called when it says so.
     """
 
-    def __init__(self, address: str, sent: Counter[str], *, is_standby: bool = False) -> None:
+    def __init__(
+        self,
+        address: str,
+        sent: Counter[str],
+        sessions: TlsSessions | None,
+        *,
+        is_standby: bool = False,
+    ) -> None:
         self.address = address
         self.status: dict[str, Any] = {}
         self.is_asked_to_move = False
         self.on_notice: Callable[[], object] = lambda: None
         self._sent = sent
+        self._sessions = sessions
+        self._tls: TlsSession | None = None
         self._is_standby = is_standby
         self._transport: asyncio.Transport | None = None
         self._loop = asyncio.get_running_loop()
@@ -60,11 +71,11 @@ class HolderStream(asyncio.Protocol):
     def is_open(self) -> bool:
         return self._transport is not None and not self._transport.is_closing()
 
-    async def open(self, tls: ssl.SSLContext | None) -> None:
+    async def open(self) -> None:
         """Connect, and read the node's status. The caller limits the time. Raises OSError."""
         host, _, port = self.address.rpartition(":")
         try:
-            await self._loop.create_connection(lambda: self, host, int(port), ssl=tls)
+            await self._loop.create_connection(lambda: self, host, int(port))
             await self._heard.wait()
             await self.read_status()
         except BaseException:
@@ -119,16 +130,26 @@ class HolderStream(asyncio.Protocol):
         """Close the connection now."""
         if self._transport is not None:
             self._transport.abort()
-        self.connection_lost(None)  # uvloop omits it after a cancelled handshake
+        self.connection_lost(None)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        if self._sessions is None:
+            self._upgrade()
+        else:
+            self._tls = self._sessions.take()
+            self._transport.write(self._tls.hello)
+
+    def _upgrade(self) -> None:
         self._sent["handshake"] += 1
         fields = f"{_FIELDS}{standbys.HEADER}: true\r\n" if self._is_standby else _FIELDS
         head = f"GET {STREAM} HTTP/1.1\r\nHost: {self.address}\r\n{fields}\r\n"
-        self._transport.write(head.encode())
+        self._send_bytes(head.encode())
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if self._sessions is not None and self._tls is not None:
+            self._sessions.give_back(self._tls)
+        self._tls = None
         self._transport = None
         self._heard.set()
         if self._heartbeat is not None:
@@ -137,6 +158,21 @@ class HolderStream(asyncio.Protocol):
             self._respond(number, None)
 
     def data_received(self, data: bytes) -> None:
+        if (tls := self._tls) is not None:
+            was_established = tls.is_established
+            try:
+                data = tls.decrypt(data)
+            except ssl.SSLError:
+                self.close()
+                return
+            if not tls.is_established:
+                self._send_bytes(b"")  # the node may have asked for another hello
+            elif not was_established:
+                self._upgrade()
+        if data:
+            self._receive(data)
+
+    def _receive(self, data: bytes) -> None:
         self._heard.set()
         if self._heartbeat is not None:
             self._heartbeat.cancel()
@@ -178,8 +214,11 @@ class HolderStream(asyncio.Protocol):
 
     def _write(self, kind: int, payload: bytes = b"") -> None:
         assert len(payload) < 126, "the length fits into the frame's second byte"
+        self._send_bytes(bytes((kind, 0x80 | len(payload), 0, 0, 0, 0)) + payload)
+
+    def _send_bytes(self, plain: bytes) -> None:
         if self._transport is not None and self.is_open:
-            self._transport.write(bytes((kind, 0x80 | len(payload), 0, 0, 0, 0)) + payload)
+            self._transport.write(plain if self._tls is None else self._tls.encrypt(plain))
 
     def _ping(self) -> None:
         self._sent["ping"] += 1

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import socket
 import ssl
-from contextlib import suppress
 
+from bench.load.holder_tls import TlsSession
 from bench.systems.nodes import HOST
 
 NAMES = {
@@ -30,11 +30,8 @@ def negotiated_group(port: int, context: ssl.SSLContext) -> str:
 
     Raises OSError.
     """
-    outgoing = ssl.MemoryBIO()
-    with suppress(ssl.SSLWantReadError):
-        context.wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname=HOST).do_handshake()
     with socket.create_connection((HOST, port), timeout=30) as link, link.makefile("rb") as reader:
-        link.sendall(outgoing.read())
+        link.sendall(TlsSession(context).hello)
         hello = reader.read(int.from_bytes(reader.read(5)[3:]))  # one record, RFC 8446 §5.1
     # A ServerHello or HelloRetryRequest (§4.1.3): 38 bytes, the session's id, 5 bytes, extensions.
     extensions = hello[39 + int.from_bytes(hello[38:39]) + 5 :]
