@@ -8,17 +8,14 @@ from __future__ import annotations
 
 import argparse
 import math
-import os
 import signal
 import ssl
 import sys
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from time import monotonic, sleep
-from typing import NamedTuple
 
 from cluster import bootstrap
 
@@ -29,47 +26,19 @@ from bench.errors import BenchError
 from bench.folders import DATA, data_folder
 from bench.load.fleet_processes import Census, FleetProcesses
 from bench.load.holder_nodes import Fleet
+from bench.machine_info import processor_times
+from bench.report.fleet_phase import Phase, Reading
 from bench.systems.key_exchange import negotiated_group
 from bench.systems.nodes import HOST, Node, System, running
 from bench.systems.raftcoord import Raftcoord
 from bench.systems.restarts import restart_each_node
 from bench.systems.tls import TlsRaftcoord
-from raftcoord.client.transport.standby import PONG_TIMEOUT, SPREAD
+from raftcoord.client.transport.standby import SPREAD
 
 SETTLE_TIMEOUT = 4 * SPREAD[1]
 """Seconds for the holders to move to the leader, and then to open their standbys."""
 PROGRESS_INTERVAL = 10.0
 """Seconds between two lines of progress."""
-LAG_LIMIT = PONG_TIMEOUT
-"""Seconds of a generator's lag that can make its holders give up on a healthy node."""
-FULL = 0.9
-"""Share of a core, or of the machine, from which it counts as fully used."""
-
-
-class Phase(NamedTuple):
-    """The figures of one part of a run.
-
-    Attributes:
-        end: the last census. Its `least_left` and `lag` cover the whole phase.
-        lost: number of leases lost in this phase.
-        elections: number of Raft terms that began.
-        sent: what the holders have sent.
-        nodes: the share of a core that each node has used, the first leader first.
-        generators: the same for each generator process.
-        all_held_after: seconds until each holder had got its lock; None if one has not.
-        failures: the expectations that it has missed, besides lost leases.
-    """
-
-    name: str
-    seconds: float
-    end: Census
-    lost: int
-    elections: int
-    sent: Counter[str]
-    nodes: list[float]
-    generators: list[float]
-    all_held_after: float | None
-    failures: tuple[str, ...] = ()
 
 
 class Run:
@@ -86,10 +55,9 @@ class Run:
         self._ttl = fleet.ttl
         self._count = count
         self._timeout = count / rate + SETTLE_TIMEOUT
-        self._term = system.term()
-        self._lost = 0
         addresses = [f"{HOST}:{node.port}" for node in self.nodes]
         self._holders = FleetProcesses(fleet, count, addresses, ca=system.ca, rate=rate)
+        self._latest = self._read(self._holders.empty._replace(term=system.term()))
 
     def close(self) -> None:
         """End the holders and the nodes. A frozen node would delay a graceful stop."""
@@ -101,7 +69,7 @@ class Run:
         """Start the holders, and wait until they are at the leader and have their standbys."""
         phase = self.settle("start")
         if phase.elections:
-            return phase._replace(failures=(*phase.failures, "an election took place"))
+            phase.failures.append("an election took place")
         return phase
 
     def settle(self, name: str) -> Phase:
@@ -114,7 +82,7 @@ class Run:
         deadline = monotonic() + self._timeout
         phase = self._watch(name, lambda census: is_settled(census) or monotonic() > deadline)
         if not is_settled(phase.end):
-            return phase._replace(failures=(f"only {phase.end.settled} holders have settled",))
+            phase.failures.append(f"only {phase.end.settled} holders have settled")
         return phase
 
     def idle(self, seconds: float, name: str = "idle") -> Phase:
@@ -140,88 +108,36 @@ class Run:
         try:
             restart.result()
         except BenchError as error:
-            return phase._replace(failures=(str(error),))
+            phase.failures.append(str(error))
         return phase
 
     def _watch(self, name: str, is_over: Callable[[Census], bool]) -> Phase:
-        """Take a census every second, until the phase is over."""
-        first = census = self._holders.census()
-        began = noted = monotonic()
-        used, cpu = self._cpu(), [0.0] * len(self.nodes)
-        least_left, lag, all_held_after = first.least_left, first.lag, None
+        """Take a reading every second, until the phase is over."""
+        phase = Phase(name, [self._latest])
+        noted = monotonic()
         while True:
             sleep(1)
-            census, before, used = self._holders.census(), used, self._cpu()
-            # The processor time of a restarted node begins at 0.
-            cpu = [sum_ + max(b - a, 0) for sum_, a, b in zip(cpu, before, used, strict=True)]
-            least_left, lag = min(least_left, census.least_left), max(lag, census.lag)
-            seconds = monotonic() - began
-            if all_held_after is None and census.holding + census.lost == self._count:
-                all_held_after = seconds
-            if is_over(census):
-                break
+            self._latest = self._read(self._holders.census())
+            phase.readings.append(self._latest)
+            if is_over(census := phase.end):
+                return phase
             if monotonic() >= noted + PROGRESS_INTERVAL:
                 noted = monotonic()
                 _note(
-                    f"{name}, {seconds:.0f} s: {census.holding} hold, {census.settled} are settled,"
-                    f" {census.lost} have lost; longest lag {lag:.1f} s"
+                    f"{name}, {phase.seconds:.0f} s: {census.holding} hold, {census.settled} are "
+                    f"settled, {census.lost} have lost; the longest lag is {phase.lag:.1f} s"
                 )
-        term, self._term = self._term, max(self._term, census.term)
-        lost, self._lost = census.lost - self._lost, census.lost
-        return Phase(
-            name=name,
-            seconds=seconds,
-            end=census._replace(least_left=least_left, lag=lag),
-            lost=lost,
-            elections=self._term - term,
-            sent=census.sent - first.sent,
-            nodes=[one / seconds for one in cpu],
-            generators=[(b - a) / seconds for a, b in zip(first.cpu, census.cpu, strict=True)],
-            all_held_after=all_held_after,
-        )
 
-    def _cpu(self) -> list[float]:
-        return [node.child.cpu_seconds() for node in self.nodes]
-
-
-def generator_limit(phase: Phase, cores: int) -> str | None:
-    """Return why the load generator may have changed a phase's outcome, or None."""
-    if phase.end.lag >= LAG_LIMIT:
-        return f"it was {phase.end.lag:.1f} s late, which can cost leases"
-    if max(phase.generators) >= FULL:
-        return "it filled a core, so real clients would have asked faster"
-    if sum(phase.generators) + sum(phase.nodes) >= FULL * cores:
-        return f"it filled all {cores} cores together with the nodes, which slows both"
-    return None
-
-
-def describe(phase: Phase) -> str:
-    """Return the figures of a phase, and its verdict."""
-    failures = [f"{phase.lost} leases were lost"] * bool(phase.lost) + list(phase.failures)
-    limit = generator_limit(phase, os.cpu_count() or 1)
-    leader, *followers = (f"{share:.1%}" for share in phase.nodes)
-    closest = 0 if phase.lost else phase.end.least_left
-    return (
-        f"{phase.name}, {phase.seconds:.0f} s: "
-        f"{'FAILED: ' + '; '.join(failures) if failures else 'passed'}\n"
-        f"  {phase.end.holding} hold; lost leases: {phase.lost}; the closest had {closest:.1f} s "
-        f"left; elections: {phase.elections}\n"
-        f"  sent: {dict(phase.sent)}\n"
-        f"  share of a core: first leader {leader}, other nodes {' and '.join(followers)}, "
-        f"generator {sum(phase.generators):.1%}\n"
-        + (
-            f"  the generator was a limit: {limit}"
-            if limit
-            else f"  the generator was no limit: it was at most {phase.end.lag:.1f} s late"
-        )
-    )
+    def _read(self, census: Census) -> Reading:
+        nodes = [node.child.cpu_seconds() for node in self.nodes]
+        return Reading(monotonic(), census, nodes, processor_times())
 
 
 def _phases(system: System, run: Run, options: argparse.Namespace) -> Iterator[Phase]:
     empty = [node.child.resident_with_children() for node in run.nodes]
     yield (start := run.start())
-    if start.all_held_after is not None:
-        print(f"  each holder had got its lock after {start.all_held_after:.0f} s")
+    if all_hold := [it.at for it in start.readings if it.census.holding == options.holders]:
+        print(f"  all had their locks after {all_hold[0] - start.readings[0].at:.0f} s")
     if options.start_only:
         return
     yield run.idle(options.seconds)
@@ -283,7 +199,7 @@ def main(arguments: Sequence[str]) -> int:
         print(f"{options.holders} holders {security}", flush=True)
         with closing(Run(system, fleet, options.holders, options.rate)) as run:
             for phase in _phases(system, run, options):
-                print(describe(phase), flush=True)
+                print(phase.describe(), flush=True)
                 has_failed |= bool(phase.lost or phase.failures)
     return int(has_failed)
 

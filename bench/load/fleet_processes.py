@@ -13,6 +13,7 @@ import signal
 import ssl
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from multiprocessing.connection import Connection
 from time import monotonic, process_time
@@ -60,6 +61,9 @@ class FleetProcesses:
         addresses: "host:port" of each node.
         ca: file of the CA that signed the nodes' certificates; "" without TLS.
         rate: holders that start per second; infinite for all at once.
+
+    Attributes:
+        empty: the census before the start.
     """
 
     def __init__(
@@ -76,14 +80,17 @@ class FleetProcesses:
             theirs.close()
             self._processes.append(process)
             self._pipes.append(ours)
-        for pipe in self._pipes:
-            pipe.recv()  # it is ready, so that all start together
+        self.empty = self._receive()  # all are ready now, so that they start together
 
     def census(self) -> Census:
         """Ask all processes. Raises BenchError if one has exited."""
-        try:
-            for pipe in self._pipes:
+        for pipe in self._pipes:
+            with suppress(OSError):  # `_receive` reports it
                 pipe.send(None)
+        return self._receive()
+
+    def _receive(self) -> Census:
+        try:
             parts: list[Census] = [pipe.recv() for pipe in self._pipes]
         except (EOFError, OSError) as error:
             raise BenchError("a generator process has exited") from error
@@ -115,10 +122,11 @@ def _main(
     fleet = replace(fleet, tls=ssl.create_default_context(cafile=ca) if ca else None)
     if fleet.sessions is not None:
         fleet.sessions.prepare(len(numbers))
+    generator = _Generator(fleet, addresses)
     try:
-        pipe.send(None)
+        pipe.send(generator.census())
         pipe.poll(None)
-        run_fast(_Generator(fleet, addresses).run(pipe, numbers, rate))
+        run_fast(generator.run(pipe, numbers, rate))
     except* (EOFError, ConnectionError):
         pass  # the parent has exited
 
@@ -140,7 +148,7 @@ class _Generator:
             while True:
                 if pipe.poll():
                     pipe.recv()
-                    pipe.send(self._census())
+                    pipe.send(self.census())
                 due, has_leases = monotonic() + TICK, bool(self._granted)
                 await asyncio.sleep(TICK)
                 if has_leases:
@@ -153,7 +161,8 @@ class _Generator:
         self._granted.append(holder)
         await holder.hold()
 
-    def _census(self) -> Census:
+    def census(self) -> Census:
+        """Return the state of the holders, and begin a new period for its extremes."""
         holding = [holder for holder in self._granted if holder.left() > 0]
         least_left = self._fleet.ttl
         for holder in holding:

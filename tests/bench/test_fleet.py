@@ -12,6 +12,7 @@ from bench import fleet, folders
 from bench.load import fleet_processes
 from bench.load.fleet_processes import Census
 from bench.load.holder_nodes import Fleet
+from bench.report.fleet_phase import Phase, Reading
 from bench.systems.key_exchange import negotiated_group
 from bench.systems.nodes import running
 from bench.systems.raftcoord import Raftcoord
@@ -26,7 +27,7 @@ WITHOUT_STANDBYS = Fleet(15, has_standbys=False)
 def started(system, holders):
     with running([system]), closing(fleet.Run(system, holders, HOLDERS)) as run:
         start = run.start()
-        assert (start.end.holding, start.failures) == (HOLDERS, ())
+        assert (start.end.holding, start.failures) == (HOLDERS, [])
         yield run
 
 
@@ -41,7 +42,7 @@ def test_leases_survive_the_leader_only_with_a_majority(has_majority, tmp_path, 
             follower.child.signal(signal.SIGSTOP)
         failover = run.fail(leader, signal.SIGKILL, 0)
     assert failover.lost == (0 if has_majority else HOLDERS)
-    assert ("FAILED" in fleet.describe(failover)) != has_majority
+    assert ("FAILED" in failover.describe()) != has_majority
     assert bool(failover.elections) == has_majority
     assert failover.sent["handshake"] >= HOLDERS
 
@@ -76,16 +77,20 @@ def test_the_reported_group_is_the_one_that_the_handshake_uses(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("lag", "generators", "nodes", "reason"),
+    ("lag", "generator", "machine", "reason"),
     [
-        (0.9, [0.5, 0.5], [0.3, 0.1, 0.1], None),
-        (1.0, [0.1], [0.3, 0.1, 0.1], "late"),
-        (0.0, [0.1, 0.95], [0.3, 0.1, 0.1], "a core"),
-        (0.0, [0.4, 0.4], [0.7, 0.2, 0.2], "all 2 cores"),
+        (0.9, 0.8, 80, None),
+        (1.0, 0.1, 10, "late"),
+        (0.0, 0.95, 50, "filled a core for 4 s"),
+        (0.0, 0.5, 95, "cores were full for 4 s"),
     ],
 )
-def test_a_late_or_busy_generator_is_reported_as_a_limit(lag, generators, nodes, reason):
-    census = Census(1, 0, 1, 1, Counter(), (), least_left=10, lag=lag)
-    phase = fleet.Phase("start", 1, census, 0, 0, Counter(), nodes, generators, all_held_after=1)
-    found = fleet.generator_limit(phase, cores=2)
+def test_a_late_or_busy_generator_is_a_limit_even_in_a_long_calm_phase(
+    lag, generator, machine, reason
+):
+    def reading(at, busy_seconds):
+        census = Census(1, 0, 1, 1, Counter(), (0, generator * busy_seconds), 10, lag)
+        return Reading(at, census, nodes=[0, 0, 0], machine=(machine * busy_seconds, 100 * at))
+
+    found = Phase("start", [reading(0, 0), reading(4, 4), reading(100, 4)]).generator_limit()
     assert found is None if reason is None else reason in found
