@@ -6,6 +6,7 @@ import asyncio
 import ssl
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Any, cast
 
 from msgspec import msgpack
@@ -74,6 +75,8 @@ class HolderStream(asyncio.Protocol):
     async def open(self) -> None:
         """Connect, and read the node's status. The caller limits the time. Raises OSError."""
         host, _, port = self.address.rpartition(":")
+        if self._sessions is not None:
+            await self._sessions.turns.wait_to_start()
         try:
             await self._loop.create_connection(lambda: self, host, int(port))
             await self._heard.wait()
@@ -158,19 +161,28 @@ class HolderStream(asyncio.Protocol):
             self._respond(number, None)
 
     def data_received(self, data: bytes) -> None:
-        if (tls := self._tls) is not None:
-            was_established = tls.is_established
-            try:
-                data = tls.decrypt(data)
-            except ssl.SSLError:
-                self.close()
-                return
-            if not tls.is_established:
-                self._send_bytes(b"")  # the node may have asked for another hello
-            elif not was_established:
-                self._upgrade()
-        if data:
+        if self._sessions is None or self._tls is None:
             self._receive(data)
+        elif self._tls.is_established:
+            self._decrypt(data)
+        else:
+            self._sessions.turns.continue_with(partial(self._decrypt, data))
+
+    def _decrypt(self, data: bytes) -> None:
+        if (tls := self._tls) is None:  # the connection has ended while it waited for its turn
+            return
+        was_established = tls.is_established
+        try:
+            plain = tls.decrypt(data)
+        except ssl.SSLError:
+            self.close()
+            return
+        if not tls.is_established:
+            self._send_bytes(b"")  # the node may have asked for another hello
+        elif not was_established:
+            self._upgrade()
+        if plain:
+            self._receive(plain)
 
     def _receive(self, data: bytes) -> None:
         self._heard.set()

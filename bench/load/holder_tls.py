@@ -11,6 +11,7 @@ from __future__ import annotations
 import ssl
 from contextlib import suppress
 
+from bench.load.handshake_turns import HandshakeTurns
 from bench.systems.nodes import HOST
 
 _RECORD = 1 << 14
@@ -57,9 +58,10 @@ class TlsSession:
 
 
 class TlsSessions:
-    """The unused sessions of a process."""
+    """The unused sessions of a process, and the `turns` that their handshakes take."""
 
     def __init__(self, context: ssl.SSLContext) -> None:
+        self.turns = HandshakeTurns()
         self._context = context
         self._unused: list[TlsSession] = []
 

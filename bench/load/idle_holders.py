@@ -68,6 +68,9 @@ class IdleHolder:
             body = {"ttl": self._ttl, "meta": {"host": self._name, "pid": 1}}
             self._session = (await stream.request("POST", "/v1/sessions", body))["id"]
             self._record_renewal(sent)
+            if (sent := monotonic()) >= self._renew_at:  # the opening may have outlasted the ttl
+                await stream.request("POST", f"/v1/sessions/{self._session}/keepalive")
+                self._record_renewal(sent)
         renewer = asyncio.create_task(self._keep_alive())
         try:
             stream = await self.nodes.connect()

@@ -99,17 +99,13 @@ class Phase:
         leader, *others = (f"{share:.1%}" for share in self._shares(lambda it: it.nodes))
         generator = sum(self._shares(lambda it: it.census.cpu))
         limit = self.generator_limit()
+        leases = f"lost leases: {self.lost}; the closest had {closest:.1f} s left"
+        nodes = f"first leader {leader}, other nodes {' and '.join(others)}"
         lines = (
             f"{self.name}, {self.seconds:.0f} s: {verdict}",
-            (
-                f"{self.end.holding} hold; lost leases: {self.lost}; the closest had {closest:.1f} s "
-                f"left; elections: {self.elections}"
-            ),
+            f"{self.end.holding} hold; {leases}; elections: {self.elections}",
             f"sent: {dict(self.sent)}",
-            (
-                f"share of a core: first leader {leader}, other nodes {' and '.join(others)}, "
-                f"generator {generator:.1%}"
-            ),
+            f"share of a core: {nodes}, generator {generator:.1%}",
             f"the generator was a limit: {limit}" if limit else "the generator was no limit",
         )
         return "\n  ".join(lines)
