@@ -25,10 +25,10 @@ if __name__ == "__main__":
 from bench.errors import BenchError
 from bench.folders import DATA, data_folder
 from bench.load.fleet_processes import Census, FleetProcesses
-from bench.load.holder_nodes import Fleet
+from bench.load.imitation.key_exchange import negotiated_group
+from bench.load.imitation.nodes import Fleet
 from bench.machine_info import processor_times
 from bench.report.fleet_phase import Phase, Reading
-from bench.systems.key_exchange import negotiated_group
 from bench.systems.nodes import HOST, Node, System, running
 from bench.systems.raftcoord import Raftcoord
 from bench.systems.restarts import restart_each_node

@@ -21,8 +21,8 @@ from typing import NamedTuple
 
 from bench.errors import BenchError
 from bench.load.generator import run_fast
-from bench.load.holder_nodes import Fleet
 from bench.load.idle_holders import IdleHolder
+from bench.load.imitation.nodes import Fleet
 from bench.load.wire import allow_connections
 
 PER_PROCESS = 2_400

@@ -2,7 +2,7 @@
 
 10,000 real clients would take the processor time that the nodes need. An imitation sends the same
 requests at the same times, keeps a standby, and changes its node for the same reasons and with the
-same patience; see `holder_nodes`.
+same patience; see `imitation.nodes`.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from functools import partial
 from time import monotonic
 
-from bench.load.holder_nodes import Fleet, HolderNodes
-from bench.load.holder_stream import HolderStream
+from bench.load.imitation.nodes import Fleet, HolderNodes
+from bench.load.imitation.stream import HolderStream
 from raftcoord.client import leases
 from raftcoord.client.transport.retries import is_node_specific
 from raftcoord.client.transport.stream import Response, error_of

@@ -11,9 +11,9 @@ import pytest
 from bench import fleet, folders
 from bench.load import fleet_processes
 from bench.load.fleet_processes import Census
-from bench.load.holder_nodes import Fleet
+from bench.load.imitation.key_exchange import negotiated_group
+from bench.load.imitation.nodes import Fleet
 from bench.report.fleet_phase import Phase, Reading
-from bench.systems.key_exchange import negotiated_group
 from bench.systems.nodes import running
 from bench.systems.raftcoord import Raftcoord
 from bench.systems.tls import TlsRaftcoord

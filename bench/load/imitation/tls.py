@@ -11,7 +11,7 @@ from __future__ import annotations
 import ssl
 from contextlib import suppress
 
-from bench.load.handshake_turns import HandshakeTurns
+from bench.load.imitation.turns import HandshakeTurns
 from bench.systems.nodes import HOST
 
 _RECORD = 1 << 14

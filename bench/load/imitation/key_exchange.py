@@ -8,7 +8,7 @@ from __future__ import annotations
 import socket
 import ssl
 
-from bench.load.holder_tls import TlsSession
+from bench.load.imitation.tls import TlsSession
 from bench.systems.nodes import HOST
 
 NAMES = {

@@ -11,7 +11,7 @@ from typing import Any, cast
 
 from msgspec import msgpack
 
-from bench.load.holder_tls import TlsSession, TlsSessions
+from bench.load.imitation.tls import TlsSession, TlsSessions
 from raftcoord.client.transport.stream import HEADERS, HEARTBEAT, NOTICE, STATUS, STREAM, Response
 from raftcoord.server.flow import departure, standbys
 

@@ -14,8 +14,8 @@ from functools import cached_property, partial
 from time import monotonic
 from typing import Any, cast
 
-from bench.load.holder_stream import HolderStream
-from bench.load.holder_tls import TlsSessions
+from bench.load.imitation.stream import HolderStream
+from bench.load.imitation.tls import TlsSessions
 from raftcoord.client.transport import dialer, standby
 from raftcoord.client.transport.departure import READY
 from raftcoord.client.transport.handshakes import PATIENCE, Handshakes, race
