@@ -250,7 +250,7 @@ class HolderNodes:
     # Leaving a node that is stopping.
 
     async def _move_from(self, stream: HolderStream) -> None:
-        while stream.is_open and stream is self._stream:
+        while stream.is_open and self._stream in (stream, None):
             began = monotonic()
             self._avoid(stream.address)
             with suppress(OSError):
