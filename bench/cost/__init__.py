@@ -8,5 +8,6 @@ libraries. Confirm a gain with `--versus`.
 - `nodes`: the cluster, on the simulation's runtime.
 - `tracer`: the counting.
 - `cases`: the requests, and the program that counts them.
+- `stream`: their translation for `/v1/stream`.
 - `record`: the recorded counts, and the check against them.
 """

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from bench.cost.nodes import NODES, SteadyLoop, start_nodes
+from bench.cost.stream import StreamDialect
 from bench.cost.tracer import counting
 from bench.load.dialects import Dialect, RaftcoordDialect, Response, UnexpectedResponse, expect_ok
 from bench.load.keys import PROTOCOLS, VALUE, key
@@ -40,6 +41,7 @@ class Load(NamedTuple):
     protocol: str = ""
     is_production: bool = False
     at_follower: bool = False
+    dialect: type[Dialect] = RaftcoordDialect
 
 
 LOADS = {
@@ -48,6 +50,8 @@ LOADS = {
     "production": Load("lock", is_production=True),
     "transaction": Load("transaction"),
     "keepalive": Load("keepalive"),
+    "stream-lock": Load("lock", dialect=StreamDialect),
+    "stream-renew": Load("keepalive", dialect=StreamDialect),
     "read": Load("read"),
     "put": Load("put", "native"),
     "get": Load("get", "native"),
@@ -114,7 +118,7 @@ async def _serve(loop: SteadyLoop, load: Load, size: int) -> dict[str, float]:
     dialects = [
         PROTOCOLS[load.protocol](host, f"c{number}", size)
         if load.protocol
-        else RaftcoordDialect(host, f"c{number}", TIMEOUT)
+        else load.dialect(host, f"c{number}", TIMEOUT)
         for number in range(size)
     ]
     callers = [_Caller(dialect, credential) for dialect in dialects]
