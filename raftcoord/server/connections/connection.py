@@ -69,6 +69,8 @@ class Connection(Handler):
 
     Attributes:
         address: the client's IP address; empty if unknown.
+        carries_stream: whether its input consists of WebSocket frames; see `begin_stream`.
+        heard_at: event-loop time of the stream's last input.
         identity: that of its first authenticated request; empty until then.
         is_spare: whether it exceeds the connection limit; see `admission`.
         standby: its transport if it is an unused standby, or was closed as one; see `standbys`.
@@ -87,6 +89,8 @@ class Connection(Handler):
         "_request",
         "_shared",
         "address",
+        "carries_stream",
+        "heard_at",
         "identity",
         "is_spare",
         "standby",
@@ -113,6 +117,8 @@ class Connection(Handler):
         self._last_body: StreamReader | None = None
         self._input_ended = False
         self.address = self.identity = ""
+        self.carries_stream = False
+        self.heard_at = 0.0
         self.is_spare = False
         self.standby: asyncio.Transport | None = None
 
@@ -153,6 +159,11 @@ class Connection(Handler):
             self._process(data)
 
     def _process(self, data: bytes) -> None:
+        if self.carries_stream:
+            if data:
+                self.heard_at = self.loop.time()
+            super().data_received(data)
+            return
         if self._first_bytes is not None:
             first = self._first_bytes + data
             if first.startswith(PREFACE_START):
@@ -167,6 +178,14 @@ class Connection(Handler):
             self._head_timer = self.loop.call_later(
                 HEAD_TIMEOUT, self._on_head_timeout, self.parsed_count
             )
+
+    def begin_stream(self) -> None:
+        """Record that the WebSocket handshake is complete, so that no request head can follow."""
+        # aiohttp checked for the upgrade before the handshake and considers it declined. It would
+        # then close the connection as soon as more than 128 KiB wait to be read.
+        self.is_upgraded = True
+        self.carries_stream = True
+        self.heard_at = self.loop.time()
 
     def _switch_to_http2(self, received: bytes) -> None:
         """Give the transport another protocol. This object keeps its place in the limits."""

@@ -69,7 +69,7 @@ class ReadingConnection(Connection, ReadingHandler):
     # Input.
 
     def _process(self, data: bytes) -> None:
-        if not data:
+        if self.carries_stream or not data:
             super()._process(data)
         elif self._is_serving:
             self._buffer(data)

@@ -29,6 +29,7 @@ from raftcoord.errors import LimitReached, Malformed, RaftcoordError
 from raftcoord.server.connections.admission import Admission
 from raftcoord.server.connections.connection import Connection
 from raftcoord.server.connections.dispatch import CANCELLED, HttpApp
+from raftcoord.server.connections.heartbeat import Heartbeat
 from raftcoord.server.flow import departure, standbys
 from raftcoord.server.flow.turn_queue import TurnQueue
 from raftcoord.server.handling import streaming
@@ -44,7 +45,6 @@ BYTES_PER_INPUT = 256
 MAX_IN_FLIGHT = 1_024
 MAX_HEADERS = 128
 """Headers of one request, as over HTTP. A frame can hold 100,000."""
-HEARTBEAT = 15.0
 MORE = 100
 NOTICE = 0
 """The id of the message that the node is stopping."""
@@ -363,7 +363,7 @@ class StreamSocket(WebSocketResponse):
     """The response that upgrades a connection to a stream."""
 
     def __init__(self, app: HttpApp, inputs: TurnQueue, admission: Admission) -> None:
-        super().__init__(heartbeat=HEARTBEAT, max_msg_size=MAX_FRAME, compress=False)
+        super().__init__(max_msg_size=MAX_FRAME, compress=False)
         # The default Server header reveals the versions of aiohttp and Python.
         self.headers.update({"Date": date(), "Server": "raftcoord"})
         self._app = app
@@ -374,9 +374,7 @@ class StreamSocket(WebSocketResponse):
         """Complete the handshake, then serve the client until the connection closes."""
         writer = await super().prepare(request)
         connection = cast("Connection", request.protocol)
-        # aiohttp checked for the upgrade before this call and considers it declined. It would then
-        # close the connection as soon as more than 128 KiB wait to be read.
-        connection.is_upgraded = True
+        connection.begin_stream()
         transport = request.transport
         if transport is None:
             return writer
@@ -387,15 +385,18 @@ class StreamSocket(WebSocketResponse):
             self._admission.begin_standby(connection, transport)
         if departure.HEADER in request.headers:
             stream.offer_to_move()
+        heartbeat = Heartbeat(connection, transport)
         try:
             while (message := await self.receive()).type is WSMsgType.BINARY:
                 await stream.receive(message.data)
                 await stream.drain()
         except RaftcoordError as error:
+            heartbeat.stop()  # no frame may follow the close frame
             stream.close()
             asyncio.get_running_loop().call_later(streaming.LAST_MESSAGE_LINGER, transport.abort)
             reason = f"{error.slug}: {error.detail}".encode()[:120].decode(errors="ignore")
             await self.close(code=WSCloseCode.POLICY_VIOLATION, message=reason.encode())
         finally:
+            heartbeat.stop()
             stream.close()
         return writer
