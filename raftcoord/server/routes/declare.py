@@ -223,7 +223,8 @@ def _validator(path: str, function: Callable[..., Any]) -> Callable[[Request], t
 
     def validate(request: Request) -> tuple[Query, ...]:
         params = parser.parse(request)
-        _check_names(request, names)
+        if names:
+            _check_names(request, names)
         return (params,) if has_params else ()
 
     return validate
