@@ -85,7 +85,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The p99 sync latency of {{ $labels.instance }} exceeds 0.1 s."
-          what_to_do: "Every write waits for a sync. Move the data directory to a faster or dedicated disk."
+          what_to_do: "Every write waits for a sync. Unless raftcoord_processor_short is 1, move the data directory to a faster or dedicated disk."
 
       - alert: RaftcoordRefusesRequests
         expr: sum by (job) (rate(raftcoord_request_seconds_count{status="503"}[5m])) > 0.01 * sum by (job) (rate(raftcoord_request_seconds_count[5m]))

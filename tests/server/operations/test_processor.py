@@ -1,5 +1,7 @@
 """A node reports a lasting shortage of processor time, whatever its share of a core."""
 
+from dataclasses import replace
+
 import pytest
 
 from raftcoord.server.operations.health.processor import (
@@ -9,6 +11,8 @@ from raftcoord.server.operations.health.processor import (
     Usage,
     read_usage,
 )
+from raftcoord.server.operations.telemetry.metrics import render
+from tests.server.harness import in_loop, served
 
 IDLE = Usage(elapsed=INTERVAL, running=0.01 * INTERVAL, waiting=0)
 LOADED = Usage(elapsed=INTERVAL, running=0.66 * INTERVAL, waiting=0.1 * INTERVAL)
@@ -50,3 +54,11 @@ def test_usage_grows_with_work():
     later = read_usage()
     assert 0 < later.running - before.running <= later.elapsed - before.elapsed + 0.02
     assert later.waiting >= before.waiting
+
+
+@pytest.mark.parametrize(("interval", "expected"), [(IDLE, 0), (SATURATED, 1)])
+@in_loop
+async def test_gauge_shows_the_shortage(interval, expected):
+    async with served() as server:
+        context = replace(server.context, extra_warnings=after(*[interval] * SAMPLES).warnings)
+        assert f"raftcoord_processor_short {expected}" in str(await render(context))

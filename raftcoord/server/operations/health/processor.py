@@ -18,6 +18,8 @@ from raftcoord.server.operations.health_problems import HealthProblem
 
 _log = logging.getLogger("raftcoord.process")
 
+SHORTAGE: Final = "processor-short"
+"""The code of the warning."""
 INTERVAL: Final = 0.25
 """Seconds between samples."""
 SAMPLES: Final = 40
@@ -91,7 +93,7 @@ class ProcessorMonitor:
         first = self._usages[0]
         last = self._usages[-1]
         percent = round(100 * (last.running - first.running) / (last.elapsed - first.elapsed))
-        return [HealthProblem("processor-short", node=self._node, percent=percent)]
+        return [HealthProblem(SHORTAGE, node=self._node, percent=percent)]
 
 
 def _is_short(before: Usage, after: Usage) -> bool:

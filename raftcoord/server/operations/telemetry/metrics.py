@@ -42,6 +42,7 @@ from raftcoord.server.operations.health.checks import (
     tolerated_failures,
     voters_of,
 )
+from raftcoord.server.operations.health.processor import SHORTAGE
 from raftcoord.server.operations.health.sagas import StalledRuns
 from raftcoord.server.operations.health_problems import PROBLEMS, HealthProblem
 from raftcoord.server.operations.leader.members import members_of
@@ -77,6 +78,8 @@ class MetricSources(HealthSources, Protocol):
     def quotas(self) -> Quotas | None: ...
     @property
     def audit(self) -> Audit | None: ...
+    @property
+    def extra_warnings(self) -> Callable[[], list[HealthProblem]]: ...
     @property
     def callback_attempts(self) -> Mapping[tuple[str, str], int]: ...
 
@@ -138,7 +141,13 @@ class _NodeCollector(Collector):
         yield from _handoffs(self._backlog.handoffs)
         yield from _maintenance(self._context)
         yield from _logs(self._context)
+        yield _processor(self._context)
         yield from _problems(problems_of(self._context, self._backlog))
+
+
+def _processor(context: MetricSources) -> Metric:
+    is_short = any(warning.code == SHORTAGE for warning in context.extra_warnings())
+    return _gauge("processor_short", "1 if the node is short of processor time", is_short)
 
 
 def _problems(problems: list[HealthProblem]) -> Iterator[Metric]:
