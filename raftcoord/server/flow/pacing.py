@@ -8,6 +8,7 @@ import math
 import time
 from collections import deque
 from collections.abc import Callable
+from functools import cached_property
 from typing import TypeVar
 
 from raftcoord.incremental import Incremental
@@ -34,7 +35,13 @@ class Pacer:
         self._until: float | None = None
         self._is_scheduled = False
         self._queue: deque[asyncio.Future[None]] = deque()
+        self._returned = 0  # requests at the front of the queue that this turn has woken in vain
         self._long_jobs = asyncio.Semaphore(LONG_JOBS)
+
+    @cached_property
+    def urgent(self) -> "Pacer":
+        """A second queue with its own budget, so that neither kind of work can starve the other."""
+        return Pacer(self._now)
 
     async def run(self, work: Incremental[_T]) -> _T:
         """Run a computation and return its result. Its first step never waits."""
@@ -61,8 +68,11 @@ class Pacer:
         loop, is_new = asyncio.get_running_loop(), True
         while (is_new and self._queue) or (self._until is not None and self._now() >= self._until):
             future: asyncio.Future[None] = loop.create_future()
-            # A request that was woken but found the budget spent stays at the front.
-            (self._queue.append if is_new else self._queue.appendleft)(future)
+            if is_new:
+                self._queue.append(future)
+            else:  # it was woken but found the budget spent, so it keeps its place
+                self._queue.insert(self._returned, future)
+                self._returned += 1
             await future
             is_new = False
         if self._until is None:
@@ -83,6 +93,7 @@ class Pacer:
     def _renew(self) -> None:
         """Renew the budget, and wake the first requests in the queue."""
         self._until, self._is_scheduled = None, False
+        self._returned = 0
         for _ in range(min(len(self._queue), WOKEN_PER_TURN)):
             future = self._queue.popleft()
             if not future.done():
