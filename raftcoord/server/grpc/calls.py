@@ -28,7 +28,7 @@ from raftcoord.server.connections.http2 import Handover
 from raftcoord.server.context import AppContext
 from raftcoord.server.grpc.limits import CallLimits
 from raftcoord.server.grpc.messages import PROTOBUF, decode, encode_in_pieces
-from raftcoord.server.grpc.stream import CallFailed, Stream
+from raftcoord.server.grpc.stream import CallFailed, Encoded, Stream
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import BODY_TIMEOUT
 from raftcoord.server.handling.response import Response
@@ -140,8 +140,12 @@ class Call:
 
     async def send(self, value: Body) -> None:
         """Send one message."""
+        await self.stream.send([await self.encode(value)])
+
+    async def encode(self, value: Body) -> Encoded:
+        """Encode a response for `Stream.send`."""
         work = encode_in_pieces(self._response_kind, value, YieldMeter())
-        await self.stream.send([await self.context.pacer.run(work)])
+        return await self.context.pacer.run(work)
 
 
 def _rate_delay(response: Response) -> float:

@@ -1,12 +1,12 @@
 """An HTTP/2 connection (RFC 9113) that runs a task for each gRPC call.
 
 h2 spends up to 0.2 ms on a frame of 15 bytes, so one read of a socket could take seconds. The input
-is therefore parsed in small slices, and all connections share one `Pacer` for input and output.
+is therefore parsed in small slices, and all connections share three pacers: for calls, for parsing,
+and for keepalives. None of these waits behind another, and none can starve another.
 """
 
 import asyncio
 import logging
-from collections.abc import Sequence
 from functools import lru_cache, partial
 from typing import Any, Final
 
@@ -27,6 +27,7 @@ from raftcoord.server.connections.http2 import (
     stream_limit_frame,
 )
 from raftcoord.server.flow.pacing import Pacer
+from raftcoord.server.grpc.call_queue import CallQueue, NewCall
 from raftcoord.server.grpc.limits import (
     CANCELLED_PER_TURN,
     MAX_STREAMS,
@@ -34,7 +35,7 @@ from raftcoord.server.grpc.limits import (
     STEP,
     CallLimits,
 )
-from raftcoord.server.grpc.services import serve
+from raftcoord.server.grpc.services import is_keepalive, serve
 from raftcoord.server.grpc.stream import FRAME, CallFailed, Stream
 from raftcoord.server.handling.streaming import SLOW_READER_TIMEOUT
 from raftcoord.server.routes.etcd.wire import Code
@@ -134,8 +135,10 @@ class _RateLimit:
 class GrpcConnection(Http2Protocol):
     """One client's connection.
 
+    Args:
+        pacer: is not that of the handlers, whose long queues would delay every message.
+
     Attributes:
-        pacer: is not that of the handlers, whose long queues would delay keepalives.
         large_messages: the places of `LARGE_MESSAGES`.
         writable: is set while the transport accepts data.
         unsent: bytes of all streams' messages that wait for the client.
@@ -145,13 +148,16 @@ class GrpcConnection(Http2Protocol):
     def __init__(self, app: HttpApp, pacer: Pacer, handover: Handover) -> None:
         super().__init__(handover)
         self.h2: H2Connection = _H2()
-        self.pacer = pacer
         self.large_messages = asyncio.Semaphore(LARGE_MESSAGES)
         self.writable = asyncio.Event()
         self.writable.set()
         self.unsent = 0
         self.is_stopping = False
         self._app = app
+        self._call_pacer = pacer
+        self._input_pacer = pacer.urgent
+        self._keepalive_pacer = self._input_pacer.urgent
+        self._queue = CallQueue(self._start_call)
         self._loop = asyncio.get_running_loop()
         self._transport = handover.transport
         self._input = asyncio.StreamReader()
@@ -172,15 +178,18 @@ class GrpcConnection(Http2Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._input.feed_data(data)
+        self._queue.received(len(data))
 
     async def _read(self) -> None:
         try:
             while True:
                 data = await self._input.read(SLICE)
+                await self._queue.may_parse.wait()
                 await self.writable.wait()  # otherwise the responses to pings would pile up
-                await self.pacer.next_turn()
+                await self._input_pacer.next_turn()
                 for event in self._parse(data):
                     self._on_event(event)
+                self._queue.parsed(len(data))
         except _Excess as error:
             self._close(ErrorCodes.ENHANCE_YOUR_CALM, str(error))
         except ProtocolError as error:
@@ -207,26 +216,34 @@ class GrpcConnection(Http2Protocol):
 
     def _on_event(self, event: events.Event) -> None:
         number = getattr(event, "stream_id", 0)
-        stream, _ = self._calls.get(number, (None, None))
-        if isinstance(event, events.RequestReceived):
-            self._start_call(number, event.headers)
-        elif isinstance(event, events.DataReceived):
-            assert stream is not None, "a call closes its stream before it ends"
-            stream.data_received(event.data)
-            if padding := event.flow_controlled_length - len(event.data):
-                self.h2.acknowledge_received_data(padding, number)
-        elif isinstance(event, events.StreamEnded) and stream is not None:
-            stream.input_ended = True
-            stream.readable.set()
-        elif isinstance(event, events.StreamReset) and stream is not None:
-            self._cancel(number)
-            if self._loop.time() - stream.opened_at < NEW_FOR:
-                self._resets.count(self._loop.time())
-        elif isinstance(event, events.WindowUpdated) and stream is not None:
-            stream.has_window.set()
+        if number in self._queue.waiting:
+            self._queue.waiting[number].events.append(event)
+            if isinstance(event, events.StreamReset):  # it ends in the same way as any other call
+                self._start_call(self._queue.waiting.pop(number))
+        elif number in self._calls:
+            self._on_call_event(number, self._calls[number][0], event)
+        elif isinstance(event, events.RequestReceived):
+            self._accept(NewCall(number, dict(event.headers), self._loop.time()))
         elif isinstance(event, events.RemoteSettingsChanged):
             self._settings.count(self._loop.time())
             self._wake_senders()
+        else:
+            assert not isinstance(event, events.DataReceived), "a call ends after its stream"
+
+    def _on_call_event(self, number: int, stream: Stream, event: events.Event) -> None:
+        if isinstance(event, events.DataReceived):
+            stream.data_received(event.data)
+            if padding := event.flow_controlled_length - len(event.data):
+                self.h2.acknowledge_received_data(padding, number)
+        elif isinstance(event, events.StreamEnded):
+            stream.input_ended = True
+            stream.readable.set()
+        elif isinstance(event, events.StreamReset):
+            self._cancel(number)
+            if self._loop.time() - stream.opened_at < NEW_FOR:
+                self._resets.count(self._loop.time())
+        elif isinstance(event, events.WindowUpdated):
+            stream.has_window.set()
 
     def _wake_senders(self) -> None:
         for stream, _ in self._calls.values():
@@ -234,14 +251,25 @@ class GrpcConnection(Http2Protocol):
 
     # Calls.
 
-    def _start_call(self, number: int, headers: Sequence[tuple[bytes, bytes]]) -> None:
-        stream = Stream(self, number)
-        task = self._loop.create_task(self._run_call(stream, dict(headers)))
-        self._calls[number] = stream, task
+    def _accept(self, call: NewCall) -> None:
         self._app.request_started()
-        task.add_done_callback(partial(self._call_ended, number))
+        if is_keepalive(call.headers):
+            self._start_call(call)
+        else:
+            self._queue.add(call)
 
-    async def _run_call(self, stream: Stream, headers: dict[bytes, bytes]) -> None:
+    def _start_call(self, call: NewCall) -> None:
+        pacer = self._keepalive_pacer if is_keepalive(call.headers) else self._call_pacer
+        stream = Stream(self, call.number, pacer, call.opened_at)
+        task = self._loop.create_task(self._run_call(call.number, stream, call.headers))
+        self._calls[call.number] = stream, task
+        task.add_done_callback(partial(self._call_ended, call.number))
+        for event in call.events:
+            self._on_call_event(call.number, stream, event)
+
+    async def _run_call(self, number: int, stream: Stream, headers: dict[bytes, bytes]) -> None:
+        await stream.pacer.next_turn()
+        self._queue.release(number)
         if not headers.get(b"content-type", b"").startswith(b"application/grpc"):
             stream.reject_http()
             return
@@ -256,7 +284,7 @@ class GrpcConnection(Http2Protocol):
             _log.exception("a gRPC call failed")
             code, text = Code.UNKNOWN, "internal error; see the node's log"
         if code != Code.OK:
-            await self.pacer.next_turn()  # thousands of calls fail together if the leader is lost
+            await stream.pacer.next_turn()  # thousands of calls fail at once if the leader is lost
         stream.finish(code, text)
 
     def _cancel(self, number: int) -> None:
@@ -266,10 +294,14 @@ class GrpcConnection(Http2Protocol):
 
     def _call_ended(self, number: int, task: asyncio.Task[None]) -> None:
         self._calls.pop(number)[0].release()
+        self._queue.release(number)
         self._app.request_finished()
         self._idle_since = self._loop.time()
-        if not self._calls and (self.is_stopping or self.handover.is_spare()):
+        if self._is_idle() and (self.is_stopping or self.handover.is_spare()):
             self._close()
+
+    def _is_idle(self) -> bool:
+        return not self._calls and not self._queue.waiting
 
     # Output.
 
@@ -309,11 +341,11 @@ class GrpcConnection(Http2Protocol):
         self.is_stopping = True
         for stream, _ in self._calls.values():
             stream.readable.set()
-        if not self._calls:
+        if self._is_idle():
             self._close()
 
     def _close_if_idle(self) -> None:
-        left = KEEP_ALIVE if self._calls else self._idle_since + KEEP_ALIVE - self._loop.time()
+        left = self._idle_since + KEEP_ALIVE - self._loop.time() if self._is_idle() else KEEP_ALIVE
         if left > 0:
             self._idle_timer = self._loop.call_later(left, self._close_if_idle)
         else:
@@ -334,6 +366,9 @@ class GrpcConnection(Http2Protocol):
     def _end_tasks(self) -> None:
         self._reader.cancel()
         self._idle_timer.cancel()
+        while self._queue.waiting:
+            self._queue.waiting.popitem()
+            self._app.request_finished()
         for stream, _ in self._calls.values():
             stream.is_closed = True
         self._cancel_in_turns([task for _, task in self._calls.values()])

@@ -10,7 +10,7 @@ from raftcoord.server.connections.http2 import Handover
 from raftcoord.server.context import AppContext
 from raftcoord.server.grpc.calls import Call, failed
 from raftcoord.server.grpc.limits import RENEWALS, WAITS, CallLimits
-from raftcoord.server.grpc.stream import CallFailed, Stream
+from raftcoord.server.grpc.stream import CallFailed, Encoded, Stream
 from raftcoord.server.grpc.watches import serve_watches
 from raftcoord.server.routes.etcd.encoding import Body
 from raftcoord.server.routes.etcd.wire import Code, Failure
@@ -37,6 +37,7 @@ async def _observe(call: Call) -> None:
 async def _keep_alive(call: Call) -> None:
     places = asyncio.Semaphore(MAX_RENEWALS)
     failures: list[Failure] = []
+    unsent: list[Encoded] = []
 
     async def renew(message: Body) -> None:
         response = await call.attempt(message)
@@ -44,8 +45,17 @@ async def _keep_alive(call: Call) -> None:
             failures.append(response)
             reader.cancel()  # the other renewals still get their responses
         else:
-            await call.send(response.value["result"])
-            places.release()
+            unsent.append(await call.encode(response.value["result"]))
+            if len(unsent) == 1:  # otherwise another task is sending
+                await send_all()
+
+    async def send_all() -> None:
+        # Tasks that each waited to send their own response would send only one in each turn.
+        while batch := unsent.copy():
+            await call.stream.send(batch)
+            del unsent[: len(batch)]
+            for _ in batch:
+                places.release()
 
     async def read() -> None:
         while (message := await call.receive()) is not None:
@@ -125,6 +135,11 @@ METHODS: Final = {
     for service, methods in _SERVICES.items()
     for name, method in methods.items()
 }
+
+
+def is_keepalive(headers: dict[bytes, bytes]) -> bool:
+    """Return whether a call with these headers renews leases."""
+    return headers.get(b":path") == b"/etcdserverpb.Lease/LeaseKeepAlive"
 
 
 async def serve(

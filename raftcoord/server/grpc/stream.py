@@ -45,7 +45,6 @@ class Owner(Protocol):
     """The part of `GrpcConnection` that a stream uses; it is documented there."""
 
     h2: H2Connection
-    pacer: Pacer
     large_messages: asyncio.Semaphore
     writable: asyncio.Event
     unsent: int
@@ -58,18 +57,21 @@ class Stream:
     """One stream. A single task receives from it; any number may send.
 
     Attributes:
-        opened_at: time of the event loop.
+        pacer: paces the messages in both directions.
+        opened_at: time of the event loop at which its headers were parsed.
         readable: set it when `receive` may be able to continue.
         has_window: set it when the client may have enlarged a window.
         input_ended: the client has closed its side.
         is_closed: nothing more may be sent.
     """
 
-    def __init__(self, owner: Owner, number: int) -> None:
+    def __init__(self, owner: Owner, number: int, pacer: Pacer, opened_at: float) -> None:
         self._owner = owner
         self._number = number
-        self.opened_at = asyncio.get_running_loop().time()
+        self.pacer = pacer
+        self.opened_at = opened_at
         self._unread = bytearray()
+        self._unacknowledged = 0  # bytes that have been consumed
         self._unsent: deque[memoryview] = deque()
         self._sending = asyncio.Lock()
         self._headers: Sequence[tuple[bytes, bytes]] = _HEADERS  # until they are sent
@@ -98,7 +100,7 @@ class Stream:
             raise CallFailed(Code.RESOURCE_EXHAUSTED, text)
         async with self._owner.large_messages if size > FRAME else nullcontext():
             message = await self._read(size, BODY_TIMEOUT)
-            await self._owner.pacer.next_turn()  # for the caller, which decodes it
+            await self.pacer.next_turn()  # for the caller, which decodes it
         if len(prefix) + len(message) < _PREFIX + size:
             raise CallFailed(Code.INVALID_ARGUMENT, "the stream ended within a message")
         return message
@@ -127,11 +129,16 @@ class Stream:
 
     def _consume(self, most: int) -> bytearray:
         data = self._unread[:most]
-        if data:
-            del self._unread[:most]
-            self._owner.h2.acknowledge_received_data(len(data), self._number)
-            self._owner.flush_soon()
+        del self._unread[:most]
+        self._unacknowledged += len(data)
+        if self._unacknowledged > _PREFIX:  # one call of h2 serves a prefix and its message
+            self._acknowledge()
         return data
+
+    def _acknowledge(self) -> None:
+        self._owner.h2.acknowledge_received_data(self._unacknowledged, self._number)
+        self._unacknowledged = 0
+        self._owner.flush_soon()
 
     async def send(self, messages: Iterable[Encoded]) -> None:
         """Send messages without another task's in between, in the order of the calls.
@@ -146,7 +153,7 @@ class Stream:
                 self._queue(pieces)
             while self._unsent:
                 await self._owner.writable.wait()
-                await self._owner.pacer.next_turn()
+                await self.pacer.next_turn()
                 if not self._send_frame():
                     await self._wait_for_window()
 
@@ -209,6 +216,9 @@ class Stream:
 
     def release(self) -> None:
         """Return the buffers of an ended call to the connection."""
-        self._consume(len(self._unread))
+        self._unacknowledged += len(self._unread)
+        self._unread.clear()
+        if self._unacknowledged:
+            self._acknowledge()
         self._owner.unsent -= sum(map(len, self._unsent))
         self._unsent.clear()
