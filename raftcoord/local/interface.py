@@ -257,7 +257,8 @@ COMMANDS = {
             CALLBACKS,
             Parameter("--report", None, _integer),
         ),
-        "The nodes listen on 127.0.0.1, on consecutive ports. The cluster's folder keeps their"
+        "The nodes listen on 127.0.0.1. They serve clients on consecutive ports, and each node"
+        " also takes its port + 10000 for the other nodes. The cluster's folder keeps their"
         " data, their number, the ports, --secure and --callbacks for the next start. A file"
         " settings.toml in that folder is added to the configuration of every node. --secure needs"
         " the package cryptography.",
