@@ -1,6 +1,6 @@
 """After each event, each object keeps working, or tells its program and frees what it held.
 
-docs/reference/client.md shows the same table.
+docs/reference/client.md describes the same outcomes, in "Long-lived objects".
 """
 
 from __future__ import annotations
