@@ -34,9 +34,9 @@ def fence(
 ) -> None:
     """Reject the connection's transaction if a later holder has used the database.
 
-    Call it first in every transaction, and commit even one that only reads: a rollback discards
-    the token. The call waits for open transactions that have fenced the same name. It never
-    contacts the cluster.
+    Call it first in every transaction. Commit even a transaction that only reads, because a
+    rollback discards the token, and the former holder could then still write. The call waits for
+    open transactions that have fenced the same name. It never contacts the cluster.
 
     Example:
         with client.lock("orders/42") as grant, connection.transaction():

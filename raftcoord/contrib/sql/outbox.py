@@ -58,8 +58,8 @@ def send(
     one, delete its row from the outbox; the next one follows within 5 minutes. To skip a
     failing one, give up on its receiver with `raftcoord tx forget`.
 
-    The `order` name stays locked until the transaction ends. As with row locks, use several names
-    in the same sequence everywhere, or the database reports a deadlock.
+    The `order` name stays locked until the transaction ends. If a transaction uses several names,
+    use them in the same sequence everywhere, or the database reports a deadlock.
 
     Args:
         connection: as for `fence`.
@@ -119,11 +119,14 @@ def saga(
     If the transaction commits, `recover` begins the saga, and does so only once: the key
     prevents a second run after an interrupted attempt.
 
-    The cluster knows that key only for the saga's `retention`. If no recovery runs for half that
-    time after such an attempt, and the cluster does not have the saga, it is reported as
-    `rejected`. Check whether it ran; then delete its row from the outbox, or set `began` to
-    null. A recovery that is frozen for the whole retention just as it sends the request can still
-    begin the saga again.
+    The cluster knows that key only for the saga's `retention`. Suppose that an attempt is
+    interrupted, and the next recovery runs more than half that time later. If the cluster does not
+    have the saga then, it may have run and been forgotten, so recovery reports the row as
+    `rejected`. If you find that the saga ran, delete its row from the outbox. Otherwise set the
+    row's column `began` to null, and recovery begins the saga.
+
+    A saga can begin twice in one case: a recovery process freezes for the whole `retention` just as
+    it sends the request.
 
     Example:
         db.execute("insert into orders values (42)")

@@ -78,19 +78,19 @@ def recover(
 ) -> list[Part]:
     """Finish a database's decided parts, deliver its outbox, and return the parts and messages.
 
-    Only parts prepared by this cluster's clients are finished. It creates no tables. Run it
-    regularly; several processes may do so concurrently. If one dies, another takes over its
-    messages after 10 seconds. At most 100 rejected rows of each table are returned.
+    A part is one database's share of a two-phase commit. The call finishes only the parts that
+    this cluster's clients have prepared, and creates no tables. Run it regularly; several processes
+    may do so concurrently. If one dies, another takes over its messages after 10 seconds. The
+    result has at most 100 rejected rows of each table.
 
-    A committed part leaves a marker row with its name for some days, which tells it from one
-    that was rolled back by hand. Only this cluster's rows are deleted, and every run reads past the
-    others: delete those of a former cluster yourself, once it has no prepared parts.
+    Each committed part leaves a marker row for some days, by which recovery tells it from a part
+    that was rolled back by hand. Recovery deletes only the markers of its own cluster, and the
+    others slow it down. Delete those of a former cluster yourself, once it has no prepared parts.
 
-    A copy of a PostgreSQL database, such as a shard, does not report its source's parts, nor the
-    source those of the copy. The exceptions are transactions of versions before 0.5, and those that
-    were unfinished when the copy was first used: before you repair a `damaged` part, recover every
-    copy. A copy also commits and acknowledges the prepared parts that it has inherited, so keep the
-    source's recovery running.
+    If you copy a PostgreSQL database, as for a new shard, recovery tells the copy's parts from the
+    source's. It may confuse those of transactions that were unfinished when the copy was first
+    used, so recover every copy before you repair a `damaged` part. The copy's recovery also commits
+    and acknowledges the prepared parts that it has inherited, so keep the source's running too.
 
     If you restore a physical backup that is older than the server's last restart, recovery cannot
     tell that parts prepared since that restart are missing. `raftcoord tx ls --state committed`
@@ -105,7 +105,8 @@ def recover(
             the parts or be a superuser. Connect directly, or through a PgBouncer database that only
             recovery uses: in any mode, sessions that wait for a prepared part can fill a shared
             pool.
-        wait: seconds to wait, in all, for messages and sagas that others of their order follow.
+        wait: total seconds that the call may wait for messages and sagas to finish, so that it
+            can pass on the next ones with the same `order`. A later call passes on the rest.
         prefix: prefix of the client's rule for transactions, if it has one. Recovery then lists
             only the transactions with such keys, and keeps the rows of those that it may not read.
 

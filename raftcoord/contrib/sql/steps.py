@@ -155,19 +155,20 @@ def _identify(message: object) -> Barrier:
 def step(connection: Any, message: Message) -> Iterator[Step]:
     """Run the block in a database transaction that applies the request exactly once.
 
-    That holds for one transaction. A saga's `key` that is repeated after the `retention` begins a
-    new transaction, whose steps do their work again.
+    If you repeat a saga's `key` after its `retention`, that begins a new saga, whose steps do their
+    work again.
 
     If the block raises, nothing is recorded, and a retry runs it again. If the request needs no
     work, all flags are false, and any changes of the block are rolled back. Every isolation level
     works: a serialization failure is retried like any exception.
 
     Do not commit or roll back in the block, and on MySQL do not change the schema, which commits.
-    Not every driver can prevent that. With a bare psycopg2 or MySQL connection, after `rollback()`
-    and `commit()`, every retry would repeat the work.
+    Not every driver can prevent that. If a block calls `rollback()` and then `commit()` on a
+    psycopg2 or MySQL connection without an ORM, every retry repeats the work.
 
-    Use it in the steps of a `Saga`, and `participant` for a web service. A handler that uses this
-    block instead must return `step.response`, or the leader takes a refusal for a success.
+    Use this block in the steps of a `Saga`, which return `step.result` if later steps need it. For
+    a web service, prefer `participant`. A web handler that uses this block instead must return
+    `step.response`, or the leader takes a refusal for a success.
 
     Example:
         with sql.step(db, message) as step:
@@ -175,7 +176,7 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
                 db.execute("update parts set pieces = pieces - 1")
             elif step.undo:
                 db.execute("update parts set pieces = pieces + 1")
-        return step.response
+        return step.result  # in a web handler: step.response
 
     Args:
         connection: as for `fence`, but idle.

@@ -102,10 +102,11 @@ async def async_transaction(
 ) -> AsyncIterator[Begun]:
     """Commit in all databases or in none like `transaction`, on asynchronous connections.
 
-    A cancellation before the vote rolls everything back. After the vote, the transaction may
-    commit: `Begun.decision` tells. Either way, the call first ends the parts, and then raises the
-    cancellation. If that takes more than 5 seconds, it closes the connections that it is waiting
-    for, and leaves their parts to `recover`. It does so at once if its event loop shuts down.
+    If the task is cancelled before the databases have voted, everything is rolled back. If it is
+    cancelled later, the transaction may commit, and `Begun.decision` has the outcome. Either way,
+    the call first commits or rolls back in each database, and then raises the cancellation. If that
+    takes more than 5 seconds, or the event loop shuts down, it closes the connections that it is
+    waiting for, and leaves their parts to `recover`.
 
     Example:
         async with sql.async_transaction(client, {"orders-db": orders, "stock-db": stock}):
