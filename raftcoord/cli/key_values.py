@@ -79,6 +79,7 @@ def _parse(text: str, form: str | None) -> Any:
 def _checked(value: Any, form: str | None, *, is_json_file: bool) -> Any:
     """Return the value, after a warning if its guessed format is probably not the intended one."""
     if form is None and isinstance(value, str) and (is_json_file or _resembles_json(value)):
+        # The user probably meant JSON. Parsing it only decides which warning helps.
         try:
             _load(value)
         except (ValueError, RecursionError) as error:
@@ -95,6 +96,8 @@ def _checked(value: Any, form: str | None, *, is_json_file: bool) -> Any:
         else:
             problem = f"is {encoding[:6].upper()}"
             remedy = f"--as {'json' if is_json else 'text'} converts it"
+        # Windows PowerShell writes text as UTF-16 with a byte order mark. Binary data can begin
+        # with the same bytes, so warn only if the rest is readable.
         has_mark = encoding in ("utf-16", "utf-32")
         if is_json or (has_mark and "".join(text.split()).isprintable() and "\ufffd" not in text):
             warn(f"the value {problem} and counts as bytes (--as bytes confirms it); {remedy}")

@@ -220,6 +220,7 @@ def delete(
     """
     if everything and (prefix or name is not None):
         raise click.UsageError("--all takes neither a KEY nor --prefix.")
+    # An unset shell variable gives an empty prefix, which must not delete every key.
     if not (everything or name):
         raise click.UsageError("KEY is missing or empty. To delete all keys, use --all.")
     name, required, is_many = name or "", _guards(guards, fenced), prefix or everything

@@ -169,6 +169,7 @@ class EventSource(ABC, Generic[_T]):
         until, has_failed = self._last_message_at + self._connection.retry_timeout, False
         while True:
             target, headers = self._target, dict[str, str]()
+            # A reconnect resumes after the last event. The caller's start would repeat events.
             if self._last_event_id is not None:
                 headers["Last-Event-ID"] = self._last_event_id
             else:
@@ -180,8 +181,10 @@ class EventSource(ABC, Generic[_T]):
                 error = failure
             finally:
                 self.is_connected = False
+            # These four can pass, or be absent on another node. Any other error would recur.
             if not isinstance(error, ClusterError | LimitReached | SlowReader | NoResponse):
                 raise error
+            # This connection has delivered messages, so its end begins a new outage.
             if self._last_message_at != previous:
                 self._last_message_at, backoff = now(), Backoff()
             if self._last_event_id is not None:

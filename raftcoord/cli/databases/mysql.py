@@ -188,12 +188,15 @@ def _ssl_mode(settings: Mapping[str, str]) -> str:
         raise invalid("has an invalid ssl_mode", ", ".join(_SSL_MODES))
     verify_cert = _flag(settings, "ssl_verify_cert")
     verify_name = {_flag(settings, name) for name in ("ssl_verify_identity", "ssl_check_hostname")}
+    # The settings mix MySQL's `ssl_mode` with the drivers' flags. Unless TLS is disabled, the
+    # strictest one wins, so that a requested check is never dropped.
     if mode == "DISABLED":
         return mode
     if mode == "VERIFY_IDENTITY" or True in verify_name:
         return "VERIFY_IDENTITY"
     if mode == "VERIFY_CA":
         return mode
+    # A CA implies verification, also of the host name, unless a flag turns that off.
     if verify_cert or (has_ca and verify_cert is None):
         return "VERIFY_CA" if False in verify_name else "VERIFY_IDENTITY"
     if mode == "REQUIRED" or has_ca or "ssl_cert" in settings or "ssl_key" in settings:

@@ -58,11 +58,14 @@ def recover(
     database = database_of(dsn, detect_dead_host=follow)
     from raftcoord.contrib import sql
 
+    # `pause` is None for a single recovery, which exits on an error. With --every or --follow, the
+    # command must outlast outages, so it warns and connects again.
     pause = RECONNECT if follow else every
     follow_every = (every or FOLLOW_EVERY) if follow else None
     while True:
         try:
             for found in _runs(client, database, prefix, follow_every):
+                # A repeating command stays silent while it finds nothing.
                 if found or pause is None:
                     records = [part._asdict() for part in found]
                     show(records, as_json, {name: getter(name) for name in sql.Part._fields})

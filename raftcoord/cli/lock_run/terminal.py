@@ -141,7 +141,21 @@ def controlling_terminal() -> Iterator[Terminal | None]:
 class JobControl:
     """The sharing of the terminal between the caller's group and that of a running command.
 
-    Use it within `Terminal.shared`.
+    Use it within `Terminal.shared`. Signals arrive one by one, so four fields remember them until
+    `follow` can act:
+
+    | signal                                   | field                     | becomes    |
+    |------------------------------------------|---------------------------|------------|
+    | SIGTSTP to this process                  | `_must_stop`              | true       |
+    | SIGCONT to this process                  | `_must_stop`              | false      |
+    | any that stops the command's process     | `_command_stop`           | the signal |
+    | SIGCONT to the command's process         | `_command_stop`           | None       |
+    | SIGTSTP or SIGSTOP to its whole group    | `_was_group_stopped`      | true       |
+    | SIGTTIN or SIGTTOU to its whole group    | `Terminal.is_for_command` | true       |
+    | SIGTTIN or SIGTTOU to the caller's group | `Terminal.is_for_command` | false      |
+
+    When the shell resumes the job, `_suspend` resets the first three fields. `is_for_command`
+    stays, so that the group that last asked for the terminal gets it back.
 
     Args:
         may_resume: returns whether the command still has its lock, and is not due to be killed.

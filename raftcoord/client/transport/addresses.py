@@ -97,12 +97,14 @@ def create_tls_context(
         Malformed: a file cannot be used, or is given together with an unencrypted address.
     """
     plain = [url for url in urls if not url.startswith("https://")]
+    # A caller that passes certificates expects encryption, and must not silently lack it.
     for given, file in (("ca", ca), ("cert", cert)):
         if file is not None and plain:
             text = f"{given} is given, and {plain[0]} is not encrypted: use https://"
             raise Malformed(text, field="addresses", allowed="https://host:port")
     if key is not None and cert is None:
         raise Malformed("key is given without cert", field="key", allowed="both, or cert alone")
+    # Certificate and key are a pair, so both come from the arguments or both from the environment.
     if cert is None:
         cert, key = os.environ.get(CERT), os.environ.get(KEY)
     file = os.environ.get(CA) if ca is None else ca
@@ -111,6 +113,7 @@ def create_tls_context(
     context = _load_ca(file)
     if cert:
         try:
+            # Without a password, OpenSSL would prompt for that of an encrypted key.
             context.load_cert_chain(cert, key or None, password="")
         except OSError as error:
             is_invalid = isinstance(error, ssl.SSLError)

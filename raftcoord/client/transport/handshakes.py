@@ -83,18 +83,28 @@ class Handshakes:
     ) -> Iterator[tuple[str, bool]]:
         """Yield the addresses to try in one round, each with whether its attempt is the extra one.
 
-        Each depends on the attempts until then.
+        The caller starts each attempt, and waits until it ends or is overdue, before it takes the
+        next address. So each address depends on how the earlier attempts have fared.
+
+        For example, take two configured addresses A and B that both hang. Each may have two
+        attempts, so the first round yields A, B, A, B. The next round finds both at their limit,
+        and yields only A, as the extra attempt. If A refuses connections instead, the first round
+        yields A, B, B.
 
         Args:
             until: time after which an address gets no second attempt (`clock.now`).
         """
         most = math.ceil(PARALLEL / len(configured))
         blocked = [url for url in urls if self._count(url) >= (most if url in configured else 1)]
+        # Every address gets its first attempt before any gets a second one.
         for earlier in range(most):
             for url in urls:
+                # Only a configured address may be a load balancer, which can lead a second attempt
+                # to another node.
                 may_repeat = url in configured and url not in self.failures and now() < until
                 if self._count(url) == earlier and (may_repeat or not earlier):
                     yield url, False
+        # Running attempts may hang for good although their address works again.
         if blocked and not self.time_left and now() < until:
             yield blocked[0], True
 

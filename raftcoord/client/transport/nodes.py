@@ -335,11 +335,14 @@ class Nodes:
             if status["role"] == "leader":
                 self._leader_url = connection.url
                 self._fallback_urls = []
+            # The connection may have been replaced during the delay.
             elif connection in self._connections and (
                 leader := await self._open_leader(connection, status)
             ):
                 self._replace(connection, leader)
                 return
+            # A renewal that reports the same term shows that the node still leads, which saves a
+            # request for its status. A fallback connection never skips the retry below.
             is_settled = status["role"] == "leader" and not connection.is_fallback
             if await self.term.confirms(status["term"] if is_settled else None):
                 self.watches.is_status_old = True

@@ -69,10 +69,13 @@ class StoppedNodeData:
             self.members, first = decode_configuration(meta.configuration), marker.index
             self.commit, self.last, self.term = max(self.commit, first), first, marker.term
         self._entries: list[Entry] = []
+        # A log that neither contains the snapshot's last entry nor starts right after it is older
+        # than the snapshot, or conflicts with it. It is then discarded (Raft §7).
         if marker is None or contents.holds(first, marker.term) or self._follows(first):
             self._entries = [entry for entry in contents.entries if entry[1] > first]
         for command, index, term in self._entries:
             self.last, self.term = index, term
+            # The latest configuration applies even if it is not committed (Raft §6).
             if command[:1] == CONFIGURATION:
                 self.members = decode_configuration(command[HEADER:])
         member = self.members.members.get(settings.id)

@@ -118,6 +118,9 @@ class Repair:
             with core.stop_on_error():
                 if log.folder in displaced and log.folders.restorations > restorations:
                     self._note_adoption()
+                # The node has kept running during the look. If it needs a new file by now, or is
+                # writing one, the look does not prove that a restart would find everything. Such a
+                # look may suspend the journal, but not resume it.
                 is_unchanged = self._needed().keys() <= needed.keys() and not log.is_replacing
                 is_complete = is_unchanged and error is None and not displaced
                 self._update_damage(needed, missing, is_complete=is_complete)

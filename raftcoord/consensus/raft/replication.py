@@ -182,10 +182,12 @@ class Replication:
             beat: whether a heartbeat is due.
         """
         core = self._core
+        # A new leader knows the true commit index only once its no-op has committed (§8).
         reads = self.reads.fresh and core.noop_index is not None and core.commit >= core.noop_index
         broadcast = False
         if beat or reads:
             broadcast = True
+            # Only the echo of a round that began after a read arrived can confirm that read.
             self._round += 1
             if reads:
                 self.reads.begin(self._round, core.commit)
@@ -298,6 +300,8 @@ class Replication:
         follower = core.followers.get(node.id)
         if m.term != core.term or core.role != LEADER or follower is None:
             return
+        # A node with another incarnation has lost the data of the configured member. Its responses
+        # must neither keep this leader in office nor count as copies.
         known = core.same_incarnation(node)
         if known:
             follower.heard_at = core.now()
@@ -311,10 +315,16 @@ class Replication:
             self._serve_reads()
         if m.digest is not None and self.digests.report(node.id, *m.digest):
             self._compare_digests()
+        # Appends may be deferred only while no client waits at the follower, and while it accepts
+        # them: deferred probes would prolong the search for the matching entry. A response never
+        # defers a follower. `DeferredAppends` does that, if a commit has not needed its copy.
         if not m.idle or not m.ok or follower.awaited_index:
             follower.pace = PROMPT
         elif follower.pace == PROMPT:
             follower.pace = DEFERRABLE
+        # A response without `matched`, as to a heartbeat, says nothing about the log. After a
+        # rejection, the follower also rejects every append that was already under way. Those carry
+        # a round below `probe_round`, and are ignored, or each would start another probe.
         if m.matched and (m.ok or m.round >= follower.probe_round):
             self._update_indices(follower, m, counts=known and m.counts)
 

@@ -43,6 +43,7 @@ def next_step(
         peers: the authenticated reports of other nodes.
     """
     origins = {peer.origin for peer in peers.values() if isinstance(peer, Running)}
+    # Rule 4: a running peer proves that a cluster exists, so this node must not found another.
     if origins:
         return "found" if state.proposal and state.proposal.origin in origins else "join"
     if me not in initial:
@@ -50,11 +51,14 @@ def next_step(
     everyone = {**peers, me: state}
     reports = {name: one for name in initial if isinstance(one := everyone.get(name), Waiting)}
     proposals = [report.proposal for report in reports.values() if report.proposal]
+    # Rules 3 and 4: keep the stored proposal, and wait until all initial members hold it.
     if state.proposal:
         return "found" if proposals.count(state.proposal) == len(initial) else state
+    # Rule 3. A proposal with other members comes from a differently configured node.
     if proposals:
         agrees = proposals[0].members.keys() == initial.keys()
         return Waiting(state.incarnation, proposals[0]) if agrees else state
+    # Rule 2: only one node proposes, and it needs the incarnation of every member.
     if me != min(initial) or len(reports) < len(initial):
         return state
     members = {

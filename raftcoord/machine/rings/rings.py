@@ -96,6 +96,7 @@ class Rings(RingReads, Resource):
         present = self.layouts.partitions(name)
         if ring.settings == settings and partitions == present:
             return RingChanged(name, ring.version, False)
+        # If only the names of the partitions differ, the ring may keep its members.
         if (
             ring.settings == settings
             and isinstance(partitions, tuple)
@@ -106,6 +107,8 @@ class Rings(RingReads, Resource):
         points = sum(member_points(settings, member.weight) for _, member in self._present(name))
         self._check_points(name, points)
         resets = resets_handoff(ring.settings, settings)
+        # These changes would move keys without a handoff, or deal all partitions anew, while
+        # members still serve them.
         if resets or partitions != present:
             self._check_unused(name, ring)
         changed = self._next(
@@ -161,6 +164,7 @@ class Rings(RingReads, Resource):
         ring = self.table.get(name)
         self._check_version(name, ring, command.if_version)
         before = None if ring is None else self._members_by_ring[name].get(member_id)
+        # `if_session` keeps a client from changing a member that another session has taken over.
         must_exist = command.if_exists is True or command.if_session is not None
         if must_exist and not _matches(before, command.if_session):
             raise refuse(UnknownMember, ring=name, member=member_id)
@@ -175,13 +179,17 @@ class Rings(RingReads, Resource):
             state=command.state,
             born=self._born(name, ring, member_id, session),
         )
+        # A repeated join creates no version. The encodings are compared, because Python takes 1,
+        # 1.0 and True in `meta` for equal.
         if ring is not None and before is not None and _encode(before) == _encode(member):
             return RingChanged(name, ring.version, False)
+        # The first join creates a missing ring, with the default settings.
         settings = (
             Settings(DEFAULT_VIRTUAL_NODES, 1, "md5", False) if ring is None else ring.settings
         )
         points = 0 if ring is None else ring.points
         points += member_points(settings, member.weight)
+        # An update replaces the member's points, and is allowed even in a full ring.
         if before is not None:
             points -= member_points(settings, before.weight)
         elif ring is not None and self._full(name):
@@ -193,12 +201,16 @@ class Rings(RingReads, Resource):
                 ring=name,
             )
         self._check_points(name, points)
+        # All members of a session leave in one entry when it ends. With handoff or partitions, that
+        # is costly, so their number is limited. `_check_handoff` includes that limit.
         if settings.handoff:
             self._check_handoff(name, settings, member_id, member)
         elif settings.has_partitions and session is not None and not _matches(before, session):
             self._check_leaving(session)
+        # An update within the same session adds nothing to what the session holds.
         if session is not None and (before is None or before.session != session):
             self._sessions.check_capacity(session)
+        # A rejected command must change nothing, so even a new ring is only created here.
         payer = envelope.identity
         if ring is None:
             made = self._make(name, settings, payer, points)

@@ -125,9 +125,11 @@ class Key:
         if self.kind in ("seconds", "bytes", "count"):
             return self._range_problem(value)
         if self.kind == "port":
+            # In Python, `True` is an int, and would pass for port 1.
             if not isinstance(value, int) or isinstance(value, bool):
                 return f"{value!r} is not a whole number"
             return None if 0 < value <= 65535 else f"{value} is not a valid port"
+        # All remaining kinds are text.
         if not isinstance(value, str) or not value:
             return f"{value!r} is not text" if value != "" else "is empty"
         if self.kind == "choice":
@@ -138,6 +140,7 @@ class Key:
             return name_problem(value)
         if self.kind == "host":
             return host_problem(value)
+        # The text may be a path, and no system call accepts one with a NUL.
         return "contains a NUL character" if "\0" in value else None
 
     def _range_problem(self, value: Any) -> str | None:

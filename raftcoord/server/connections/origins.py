@@ -58,6 +58,7 @@ class Origins:
         """Raise Forbidden if the Host is unknown or the request is cross-site."""
         headers = request.headers
         host = headers.get("Host")
+        # After DNS rebinding, a request looks same-origin, and only its Host reveals it.
         if (
             host is not None
             and not self.is_known_host(host)
@@ -67,6 +68,7 @@ class Origins:
                 f"{host[:200]!r} is not a host name of this node; add it to http.hosts",
                 reason="unknown-host",
             )
+        # A link from another site may open one of our pages, but nothing else.
         site = headers.get("Sec-Fetch-Site")
         if site is not None and site not in _TRUSTED_SITES and not self._follows_link(request):
             raise Forbidden("cross-site requests are not allowed", reason="cross-site")
@@ -75,10 +77,12 @@ class Origins:
             text = f"a page of {origin[:200]} may not send requests to {(host or '')[:200]!r}"
             text += "; a proxy between them has to forward the Host header"
             raise Forbidden(text, reason="cross-site")
+        # Over plain HTTP, a GET has neither of the headers above, yet some GETs write.
         page = headers.get("Referer")
         own_pages = (f"http://{host}/", f"https://{host}/")
         if page is not None and not page.startswith(own_pages) and self._get_writes(request):
             raise Forbidden("cross-site requests are not allowed", reason="cross-site")
+        # A page can suppress Referer. At an alias of loopback, only User-Agent is then left.
         if (
             site is None
             and is_browser(headers.get("User-Agent", ""))

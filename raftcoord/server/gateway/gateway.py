@@ -317,6 +317,8 @@ class Gateway:
             self.first_level.state_changed()
         self.reads.reached(revision)
         self.watches.applied(revision, applied)
+        # Every node sees every grant and release, so skip them early. A release wakes no request,
+        # and a grant only if an acquire is waiting at this node.
         ignored = ("lock.released",) if self.acquires else _LOCK_CHANGES
         for number, event in enumerate(applied.events):
             kind = event.kind

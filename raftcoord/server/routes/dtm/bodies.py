@@ -102,10 +102,12 @@ BRANCH = Body(BranchBody, "a string")
 
 def begin_command(body: GlobalBody, context: AppContext, *, submit: bool) -> BeginDtm:
     """Validate a prepare or submit. Raises Malformed, Forbidden."""
+    # In dtm's protocol, a saga has no prepare: it begins with its submit.
     kind = _kind(body.trans_type, ("saga", "tcc", "msg") if submit else ("tcc", "msg"))
     if body.protocol not in (None, "", "http"):
         raise _invalid("protocol", "is not supported", "http")
     query_prepared = ""
+    # If the submit of a prepared message never comes, this URL is asked for the outcome.
     if kind == "msg" and not submit:
         query_prepared = _url(context.callbacks, "query_prepared", body.query_prepared)
         if not query_prepared:
@@ -127,6 +129,7 @@ def begin_command(body: GlobalBody, context: AppContext, *, submit: bool) -> Beg
         gid=check_gid(body.gid),
         kind=kind,
         submit=submit,
+        # A TCC transaction registers its branches later, one by one.
         branches=() if kind == "tcc" else _branches(body, orders, context.callbacks),
         options=options,
         timeout=timeout,

@@ -105,6 +105,7 @@ async def list_keys(context: AppContext, request: Request, params: _List) -> Res
     size, span = params.limit, parse_prefix("prefix", params.prefix)
     values = params.values and params.preview is None
     if params.after is not None:
+        # Appending a zero byte gives the first possible key after the cursor.
         span = Span(max(span.start, params.after.encode() + b"\0"), span.end)
 
     def locate() -> tuple[int, int]:
@@ -116,6 +117,7 @@ async def list_keys(context: AppContext, request: Request, params: _List) -> Res
 
     def show(row: Row) -> schemas.KeyEntry | str:
         name, packed = row
+        # A row without a value is a folder.
         if packed is None:
             return name
         entry = unpack(packed)
@@ -135,10 +137,12 @@ async def list_keys(context: AppContext, request: Request, params: _List) -> Res
         work = folder.rows(context.machine, params.after, position, size)
         rows, has_more = await context.pacer.run(work)
     else:
+        # One row more than the page holds shows whether another page follows.
         rows = await context.pacer.run(_first_rows(context.machine, span, position, size + 1))
         has_more = len(rows) > size
     await request.next_turn()
     entries, cursor = page(rows, size, lambda row: row[0], show, unshown_bytes)
+    # `page` sets the cursor if it has left rows out. Rows that were never read need one too.
     if cursor is None and has_more:
         cursor = rows[-1][0]
     body: schemas.Keys = {"keys": entries, "version": version, "next": cursor}

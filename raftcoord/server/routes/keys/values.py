@@ -154,11 +154,15 @@ class ValueParser:
         return value
 
     def _check_containers(self, stored: bytes) -> None:
+        # Reduce the JSON to its brackets with methods of `bytes`, which are much faster than a loop
+        # in Python. Without escaped backslashes and quotes, every second piece between quotes is a
+        # string, whose brackets do not count. `{"a": ["]"], "b": {}}` becomes `[[][]]`.
         unescaped = stored.replace(b"\\\\", b"").replace(b'\\"', b"")
         brackets = b"".join(unescaped.split(b'"')[::2]).translate(_SQUARE, _NOT_BRACKETS)
         self._containers += len(brackets) // 2
         if self._containers > MAX_CONTAINERS:
             raise _bad_value(_TOO_MANY)
+        # Each pass removes the innermost pairs, and so one level: `[[][]]`, `[]`, nothing.
         for _ in range(bounds.META_DEPTH):
             brackets = brackets.replace(b"[]", b"")
             if not brackets:
