@@ -48,6 +48,28 @@ PAUSED_LEADER = 0.5
 Manual: internals/consensus.md: "a pause of the leader costs a lease at most half a second"
 """
 
+HANG_NOTICE = 4.5
+"""Time for which a node whose disk hangs may stay ready: 4 s, and the period of its checks.
+
+Manual: operate/failures.md: "After 4 s, the node turns unready"
+"""
+
+CUT_OFF_WATCH = 10.0
+"""Further time that a watch of locks may need to catch up, on top of the client's own recovery.
+
+A node that is cut off keeps the watch open for a while, and the client moves only when it ends.
+
+Manual: reference/api.md: "a partition of 15 to 20 s"
+"""
+
+SHUTDOWN_TIMEOUT = 8
+"""Time that a node may take to stop, not counting pauses, disk stalls and its clients' moves.
+
+The manual gives only the total, which includes the moves.
+
+Manual: operate/deploy.md: "Allow 65 seconds before SIGKILL"
+"""
+
 RETRY_JITTER = 0.25
 """Share by which the interval between two requests to a participant varies.
 

@@ -7,6 +7,7 @@ from bisect import bisect_right
 from operator import itemgetter
 from typing import TYPE_CHECKING, cast
 
+from chaos.simulation.cluster import allowances
 from chaos.simulation.judges.base import CLIENT_CALLS, CLIENT_FOLLOWERS, CLIENT_LEFTOVERS
 from chaos.simulation.programs.program import Program
 from raftcoord.client import Unavailable
@@ -224,7 +225,7 @@ class LockWatcher(Follower):
     """A monitor that sees each grant of a lock."""
 
     kind = "watch"
-    grace = 10.0  # a node that is cut off ends such a watch after up to 20 s; see api.md
+    grace = allowances.CUT_OFF_WATCH
     _token = 0
 
     def __init__(self, user: User, number: int) -> None:

@@ -21,6 +21,12 @@ PAUSE_COST = 0.5
 Manual: internals/consensus.md: "a pause of the leader costs a lease at most half a second"
 """
 
+LEASE_TOLERANCE = 0.05
+"""Seconds by which a response may overstate what is left of a lease.
+
+Manual: reference/locks.md: "minus 50 ms"
+"""
+
 
 def has_broken_clock(world: Any) -> bool:
     """Return whether a monotonic clock has jumped, stopped, or drifted by more than `RATE_ERROR`.

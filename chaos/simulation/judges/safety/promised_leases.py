@@ -14,10 +14,10 @@ from chaos.checkers.common.clocks import clocks_of
 from chaos.checkers.common.responses import is_stale
 from chaos.history import SECOND, Invoke, Result
 from chaos.simulation.judges.base import LEASES, Judge
+from chaos.simulation.judges.safety.allowances import LEASE_TOLERANCE
 from chaos.simulation.observer import AppliedEntry
 from chaos.simulation.violation import Violation
 from raftcoord.commands import Granted, Refreshed
-from raftcoord.server.gateway.remaining import TOLERANCE
 
 Lease = tuple[str, int]
 """("grant", token) or ("session", id)."""
@@ -90,7 +90,7 @@ class PromisedLeases(Judge):
     def _check(self, lease: Lease) -> None:
         ended = self._expired[lease]
         for promise in self._promises.pop(lease, ()):
-            seconds = promise.seconds - TOLERANCE / 1000
+            seconds = promise.seconds - LEASE_TOLERANCE
             if seconds <= 0 or ended >= promise.until:
                 continue
             if promise.revision < self._changed.get(lease, 0):

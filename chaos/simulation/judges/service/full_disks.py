@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from chaos.simulation.cluster.allowances import HANG_NOTICE
 from chaos.simulation.cluster.health import is_working
 from chaos.simulation.cluster.world import TICK
 from chaos.simulation.judges.base import BOUNDS, LIVENESS, Judge
@@ -18,8 +19,6 @@ from raftcoord.consensus.transport.peers import peer_node
 
 TRANSFER_TIMEOUT = 2.0
 """Virtual seconds (twenty heartbeats) within which a full leader must transfer leadership."""
-NOTICE = 4.5
-"""Virtual seconds within which a node notices a hanging disk: the manual's 4 s, and its periods."""
 REPORT_DELAY = 0.3
 """Virtual seconds after which a follower's messages reflect its full disk, given a healthy link and
 disk.
@@ -99,7 +98,7 @@ class FullDisks(Judge):
         # A paused process counts no time, and has resumed within a tick of being seen so.
         resumed_at = self._paused_at.get(member.name, 0.0) + TICK
         since = max(min(member.env.hung_since.values(), default=time), resumed_at)
-        if time - since > NOTICE and not member.stopping and member.node.status().ready:
+        if time - since > HANG_NOTICE and not member.stopping and member.node.status().ready:
             text = f"a call to the disk of {member.name} has hung since {since:.3f}"
             raise Violation(LIVENESS, f"{text}, but the node reports that it is ready")
 
