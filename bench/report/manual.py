@@ -120,7 +120,7 @@ TABLES = {
 }
 """Name of a section of the page → its table."""
 WHOLE = ("transactions", "sagas", "overload", "stages")
-"""Scenarios of which the manual needs all cases. `bench.scale` uses the stages."""
+"""Scenarios of which the manual needs all cases."""
 OMITTED = {
     "overload": ("±", "p50 ms", "rounds", "ratio", "range", f"for {OURS}"),
     **dict.fromkeys(("transactions", "sagas"), ("±", "CPU µs", "rounds")),

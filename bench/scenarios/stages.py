@@ -1,4 +1,4 @@
-"""Processor time of a request on the leader and on a follower, which `bench.scale` needs."""
+"""Processor time of a request on the leader and on a follower."""
 
 from __future__ import annotations
 
