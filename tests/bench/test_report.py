@@ -154,7 +154,8 @@ def test_the_readme_shows_rates_both_failovers_and_the_rounds(tmp_path: Path) ->
     page.write_text("kept\n<!-- bench: brief -->\nold\n<!-- /bench -->\n", encoding="ascii")
     run = manual_run()
     text = report(page, run)
-    assert text.count("| 310 | 100 | 3.10 | 500 | 500 |") == 9
+    assert text.count("| 310 | etcd: 100 | 3.10 |") == 3
+    assert f"one Python thread | 310 | Redis: 200 | 1.55 ({UNCLEAR}) |" in text
     assert text.count("310 s") == text.count("100 s") == 2
     assert "3 rounds" in text
     assert text.startswith("kept\n")
@@ -165,7 +166,7 @@ def test_the_readme_shows_rates_both_failovers_and_the_rounds(tmp_path: Path) ->
         if (one.scenario, one.system) == ("production", "etcd"):
             one.samples[:] = [Sample(400), Sample(200)]
     text = report(page, run)
-    assert (text.count(manual.MISSING), text.count(UNCLEAR)) == (4, 3)
+    assert (text.count(manual.MISSING), text.count(UNCLEAR)) == (2, 2)
     assert "2 to 3 rounds" in text
 
 

@@ -99,6 +99,11 @@ with Client("localhost:8080") as client:
     except django.db.IntegrityError:
         print(*Part.objects.order_by("name").values_list("name", flat=True))
 """
+TWO_VISITS = """
+from fastapi.testclient import TestClient
+with TestClient(app) as web:
+    print(*(web.post("/visits").json()["visits"] for _ in range(2)))
+"""
 RQ = """
 from fakeredis import FakeRedis
 from reports import report
@@ -128,6 +133,14 @@ def test_fastapi_application_passes_its_test(environment: Environment, tmp_path:
     (tmp_path / "test_main.py").write_text(FASTAPI_TEST)
     output = environment.run("-m", "pytest", str(tmp_path), RAFTCOORD_CLUSTER_NAME="orders")
     assert "1 passed" in output
+
+
+def test_application_of_the_asyncio_guide_shares_its_client(
+    environment: Environment, raftcoord_cluster: MemoryCluster
+) -> None:
+    (code,) = (code for code in examples("docs/guides/asyncio.md") if "FastAPI" in code)
+    code = code.replace("localhost:8080", raftcoord_cluster.address)
+    assert environment.run("-c", code + TWO_VISITS) == "1 2\n"
 
 
 @pytest.fixture(scope="module")

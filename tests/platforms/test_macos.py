@@ -62,7 +62,7 @@ def test_cluster_up_serves_locks_across_a_failover(deep_folder: Path) -> None:
         assert not (cluster.folder / "control.sock").exists()
         example = examples("README.md")[0]
         example = re.sub(r"808(\d)", lambda port: str(cluster.port + int(port[1])), example)
-        assert python("-c", example) == "lock acquired; token 1\n"
+        assert python("-c", example) == "lock acquired; token 1; 99 bolts left\n"
 
         kill = [sys.executable, "-m", "raftcoord", "local", "kill", "leader", "--data"]
         job = f"{shlex.join([*kill, str(cluster.folder)])} && echo token $RAFTCOORD_TOKEN; exit 5"

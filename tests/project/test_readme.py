@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-import ast
 import asyncio
 import os
 import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
+from raftcoord.client import Partition
 from raftcoord.local.data.layout import free_port
 from raftcoord.local.http import NoResponse, request
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.project.reader import blocks, examples, run_example
 from tests.project.runner import ROOT
+
+LOCK, RING, TRANSACTION = examples("README.md")
 
 
 def test_readme_starts_with_the_install_cluster_and_test_commands() -> None:
@@ -45,18 +49,48 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
             process.terminate()
 
 
-def test_readme_shows_a_lock_a_ring_and_a_transaction(node: int) -> None:
-    (lock,), (ring,), (transaction,) = (run_example(code, node) for code in examples("README.md"))
-    assert re.fullmatch(r"lock acquired; token \d+", lock)
-    assert sorted(ast.literal_eval(ring).values()) == ["east", "west"]
-    assert transaction == "commit"
+def test_readme_lock_loses_no_update(node: int) -> None:
+    with ThreadPoolExecutor() as pool:
+        outputs = list(pool.map(run_example, [LOCK] * 2, [node] * 2))
+    left = sorted(line.rpartition("; ")[2] for (line,) in outputs)
+    assert left == ["98 bolts left", "99 bolts left"]
+
+
+def test_readme_ring_divides_the_tenants_among_workers() -> None:
+    polled: set[str] = set()
+    with MemoryCluster() as cluster, cluster.client() as second:
+        ring = second.ring("pollers")
+
+        def join_second_worker(_: float) -> None:
+            wait_for(lambda: len(polled) == 4, "the first worker polls every tenant")
+            taken: list[str] = []
+
+            def take(tenant: Partition) -> None:
+                taken.append(str(tenant.id))
+                tenant.revoked.wait()
+
+            with ring.join("second", run=take):
+                wait_for(lambda: len(taken) == 2, "the second worker has two tenants")
+                polled.clear()
+                wait_for(lambda: len(polled) >= 2, "the first worker polls again")
+                assert polled.isdisjoint(f"polling {tenant}" for tenant in taken)
+
+        code = RING.replace("localhost:8080", cluster.address).replace("wait(1)", "wait(0.01)")
+        names = {"pause": join_second_worker, "print": polled.add}
+        exec(code.replace("time.sleep", "pause"), names)
+
+
+def test_readme_transaction_replaces_both_files(node: int, tmp_path: Path) -> None:
+    run_example(TRANSACTION, node, folder=tmp_path)
+    files = {file.name: file.read_text() for file in tmp_path.iterdir()}
+    assert files == {"prices-eur.txt": "bolt 0.10", "prices-usd.txt": "bolt 0.12"}
 
 
 def test_readme_quotes_the_measured_rates_of_etcd_clients() -> None:
     page = (ROOT / "docs/internals/performance.md").read_text()
-    puts, gets = re.findall(r"gRPC : gRPC \| ([\d,]+)\S* \| ([\d,]+)", page)
+    (gets,) = re.findall(r"get, leader, gRPC : gRPC \| ([\d,]+)\S* \| ([\d,]+)", page)
     readme = (ROOT / "README.md").read_text()
-    assert re.findall(r"gRPC clients \| ([\d,]+) \| ([\d,]+)", readme) == [puts, gets]
+    assert re.findall(r"gRPC clients \| ([\d,]+) \| etcd: ([\d,]+)", readme) == [gets]
 
 
 def test_simple_example_needs_only_the_standard_library(node: int) -> None:
