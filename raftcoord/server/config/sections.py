@@ -169,7 +169,8 @@ class LimitsConfig:
     )
     watches: int = _key(
         "count",
-        "maximum open watches, without the reserve for other identities",
+        "maximum open watches, without the reserve for other identities; if it is not set, watches"
+        " of keys have a higher limit",
         1_024,
         low=1,
         high=100_000,
