@@ -10,7 +10,7 @@ nothing and where urgent work can pass it.** A request meets the limits in this 
 | ... with TLS               | `handshakes`              | a quarter of the turn     | 30 ms |
 | it is parsed               | `turn_queue`              | 512 reads, or rejections  | 50 ms |
 | ... on a stream            | `turn_queue`              | 512 small requests        | 10 ms |
-| ... on gRPC                | `pacing`                  | input, calls, keepalives  | 15 ms |
+| ... on gRPC                | `pacing`                  | four budgets              | 20 ms |
 | it starts, or is rejected  | `start_queue`             | 64 start                  | 30 ms |
 | its caller's rate counts   | `quotas`                  |                           |       |
 | it holds a place           | `shared_limit`            |                           |       |

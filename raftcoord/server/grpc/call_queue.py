@@ -19,8 +19,10 @@ from msgspec import Struct
 
 MAX_AHEAD: Final = 1 << 20
 """Bytes that are parsed beyond the oldest waiting call. This bounds its wait, and the memory."""
-AT_PACER: Final = 16
-"""Calls of a connection that wait in the pacer's queue, so that connections take turns there."""
+AT_PACER: Final = 4
+"""Calls of a connection that wait in the pacer's queue, so that connections take turns there.
+With more, a quiet client waits longer behind busy ones. With fewer, a connection would start fewer
+calls in a turn than one slice of its input holds."""
 
 
 class NewCall(Struct, gc=False):

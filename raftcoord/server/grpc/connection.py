@@ -1,8 +1,8 @@
 """An HTTP/2 connection (RFC 9113) that runs a task for each gRPC call.
 
 h2 spends up to 0.2 ms on a frame of 15 bytes, so one read of a socket could take seconds. The input
-is therefore parsed in small slices, and all connections share three pacers: for calls, for parsing,
-and for keepalives. None of these waits behind another, and none can starve another.
+is therefore parsed in small slices, and all connections share four pacers: for parsing, new calls,
+running calls and keepalives. None of these waits behind another, and none can starve another.
 """
 
 import asyncio
@@ -157,6 +157,7 @@ class GrpcConnection(Http2Protocol):
         self._call_pacer = pacer
         self._input_pacer = pacer.urgent
         self._keepalive_pacer = self._input_pacer.urgent
+        self._running_pacer = self._keepalive_pacer.urgent
         self._queue = CallQueue(self._start_call)
         self._loop = asyncio.get_running_loop()
         self._transport = handover.transport
@@ -259,8 +260,12 @@ class GrpcConnection(Http2Protocol):
             self._queue.add(call)
 
     def _start_call(self, call: NewCall) -> None:
-        pacer = self._keepalive_pacer if is_keepalive(call.headers) else self._call_pacer
-        stream = Stream(self, call.number, pacer, call.opened_at)
+        if is_keepalive(call.headers):
+            first = later = self._keepalive_pacer
+        else:
+            first = self._call_pacer
+            later = self._running_pacer
+        stream = Stream(self, call.number, call.opened_at, pacer=first, later_pacer=later)
         task = self._loop.create_task(self._run_call(call.number, stream, call.headers))
         self._calls[call.number] = stream, task
         task.add_done_callback(partial(self._call_ended, call.number))

@@ -57,7 +57,7 @@ class Stream:
     """One stream. A single task receives from it; any number may send.
 
     Attributes:
-        pacer: paces the messages in both directions.
+        pacer: paces the messages in both directions; `later_pacer` after the first request.
         opened_at: time of the event loop at which its headers were parsed.
         readable: set it when `receive` may be able to continue.
         has_window: set it when the client may have enlarged a window.
@@ -65,10 +65,13 @@ class Stream:
         is_closed: nothing more may be sent.
     """
 
-    def __init__(self, owner: Owner, number: int, pacer: Pacer, opened_at: float) -> None:
+    def __init__(
+        self, owner: Owner, number: int, opened_at: float, *, pacer: Pacer, later_pacer: Pacer
+    ) -> None:
         self._owner = owner
         self._number = number
         self.pacer = pacer
+        self._later_pacer = later_pacer
         self.opened_at = opened_at
         self._unread = bytearray()
         self._unacknowledged = 0  # bytes that have been consumed
@@ -101,6 +104,8 @@ class Stream:
         async with self._owner.large_messages if size > FRAME else nullcontext():
             message = await self._read(size, BODY_TIMEOUT)
             await self.pacer.next_turn()  # for the caller, which decodes it
+        # A watch or a long response would otherwise send one frame per round of all new calls.
+        self.pacer = self._later_pacer
         if len(prefix) + len(message) < _PREFIX + size:
             raise CallFailed(Code.INVALID_ARGUMENT, "the stream ended within a message")
         return message

@@ -1,19 +1,20 @@
 """The order in which a busy node serves gRPC. The pacer's clock counts steps, not time."""
 
 import asyncio
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from itertools import count, pairwise
 
 import pytest
+from h2.connection import H2Connection
 
-from cluster.harness.grpc_client import connected
+from cluster.harness.grpc_client import Ended, connected
 from raftcoord.server.flow.pacing import BUDGET, Pacer
 from raftcoord.server.grpc import call_queue, calls
 from raftcoord.server.grpc.call_queue import AT_PACER
 from raftcoord.server.grpc.connection import SLICE, GrpcConnection
 from raftcoord.server.grpc.messages import decode, encode
-from tests.server.grpc.harness import put, serving
+from tests.server.grpc.harness import create, put, serving
 from tests.server.harness import in_loop, until
 
 STEPS_PER_TURN = 8
@@ -186,3 +187,39 @@ async def test_stopping_node_waits_for_waiting_calls_unless_their_client_leaves(
                 assert await write.receive()
         await until(lambda: not server.open_connections)
         await until(lambda: not server.active_requests)
+
+
+@in_loop
+async def test_events_of_watches_pass_the_writes_of_other_connections(decoded):
+    async with slow_node() as (server, client, _), connected(server.port) as writer:
+        watch = client.open("Watch")
+        for _ in range(20):
+            await create(watch, key=b"config")
+        await start_writes(writer, bytes(1_000))
+        await until(lambda: "PutRequest" in decoded)
+        await put(client, b"config")
+        before = len(decoded)
+        for _ in range(20):
+            await watch.receive()
+        assert len(decoded) - before < 2 * 20
+        assert len(decoded) < WRITES, "the node was busy all the time"
+
+
+@in_loop
+async def test_node_returns_the_window_of_each_byte_once(monkeypatch):
+    def record(connection, size, number):
+        if not connection.config.client_side:
+            returned.append(size)
+        acknowledge(connection, size, number)
+
+    returned, acknowledge = [], H2Connection.acknowledge_received_data
+    monkeypatch.setattr(H2Connection, "acknowledge_received_data", record)
+    message = encode("PutRequest", {"key": b"a", "value": bytes(100)})
+    async with serving() as (_, client):
+        twice = client.open("Put")
+        await twice.write(2 * (len(message).to_bytes(5) + message) + b"unread", end=True)
+        with suppress(Ended):
+            await twice.receive()
+        await (await client.start("Put", message)).receive()
+        await until(lambda: sum(returned) >= 3 * (5 + len(message)) + len(b"unread"))
+        assert sum(returned) == 3 * (5 + len(message)) + len(b"unread")
