@@ -65,11 +65,25 @@ class Run:
         for node in self.nodes:
             node.child.kill()
 
-    def start(self) -> Phase:
-        """Start the holders, and wait until they are at the leader and have their standbys."""
-        phase = self.settle("start")
+    def start(self, *, settles: bool = True) -> Phase:
+        """Start the holders, and wait until they have their locks.
+
+        Args:
+            settles: also wait until they are at the leader and have their standbys.
+        """
+        phase = self.settle("start") if settles else self._acquire()
         if phase.elections:
             phase.failures.append("an election took place")
+        return phase
+
+    def _acquire(self) -> Phase:
+        def has_ended(census: Census) -> bool:
+            return census.holding + census.lost == self._count
+
+        deadline = monotonic() + self._timeout
+        phase = self._watch("start", lambda census: has_ended(census) or monotonic() > deadline)
+        if not has_ended(phase.end):
+            phase.failures.append(f"only {phase.end.holding} holders have their locks")
         return phase
 
     def settle(self, name: str) -> Phase:
@@ -135,12 +149,12 @@ class Run:
 
 def _phases(system: System, run: Run, options: argparse.Namespace) -> Iterator[Phase]:
     empty = [node.child.resident_with_children() for node in run.nodes]
-    yield (start := run.start())
+    yield (start := run.start(settles=not options.start_only))
     if all_hold := [it.at for it in start.readings if it.census.holding == options.holders]:
         print(f"  all had their locks after {all_hold[0] - start.readings[0].at:.0f} s")
+    yield run.idle(options.seconds)
     if options.start_only:
         return
-    yield run.idle(options.seconds)
     leader, *followers = (
         f"{node.child.resident_with_children() - before:.0f}"
         for node, before in zip(run.nodes, empty, strict=True)
@@ -170,7 +184,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--ttl", type=float, default=15, help="seconds of each lease")
     parser.add_argument("--seconds", type=float, default=30, help="before and after each failure")
     parser.add_argument("--rate", type=float, default=math.inf, help="starts per second")
-    flag("--start-only", help="end after the start")
+    flag("--start-only", help="end --seconds after all have their locks")
     flag("--rolling", help="restart each node as the runbook says; do not kill the leader")
     flag("--silent", help="freeze the leader; do not kill it")
     flag("--twice", help="let the next leader fail too")
