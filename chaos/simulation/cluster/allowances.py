@@ -62,14 +62,6 @@ A node that is cut off keeps the watch open for a while, and the client moves on
 Manual: reference/api.md: "15 to 20 s"
 """
 
-SHUTDOWN_TIMEOUT = 8
-"""Time that a node may take to stop, not counting pauses, disk stalls and its clients' moves.
-
-The manual gives only the total, which includes the moves.
-
-Manual: operate/deploy.md: "Allow 65 seconds before SIGKILL"
-"""
-
 RETRY_JITTER = 0.25
 """Share by which the interval between two requests to a participant varies.
 

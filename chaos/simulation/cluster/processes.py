@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from chaos.history import SECOND, Fault, Line
-from chaos.simulation.cluster.allowances import SHUTDOWN_TIMEOUT
 from chaos.simulation.cluster.builds import NEW
 from chaos.simulation.cluster.members import Member, Start
 from chaos.simulation.cluster.membership import MembershipTracker
@@ -25,6 +24,8 @@ from raftcoord.server.process import Process
 RESTART_DELAY = 1.0
 """Virtual seconds before a failed start is retried."""
 FOREVER = float("inf")
+SHUTDOWN_TIMEOUT = 8
+"""Seconds after which a stop counts as hanging, without pauses, disk stalls and clients' moves."""
 
 
 class Processes:
