@@ -141,6 +141,8 @@ def test_the_wheel_has_the_console_and_the_type_marker_and_only_the_product(user
 def test_the_readme_takes_a_first_lock(user: User) -> None:
     (user.folder / "first.py").write_text(on_ports(examples("README.md")[0], user.port))
     assert "lock acquired" in user.run("python first.py").stdout
+    assert user.run("raftcoord key get stock/bolt").stdout.strip() == "99"
+    user.run("raftcoord key rm stock/bolt")  # later tests require a cluster without keys
 
 
 def test_a_killed_node_comes_back(user: User) -> None:
