@@ -142,7 +142,7 @@ def test_the_readme_takes_a_first_lock(user: User) -> None:
     (user.folder / "first.py").write_text(on_ports(examples("README.md")[0], user.port))
     assert "lock acquired" in user.run("python first.py").stdout
     assert user.run("raftcoord key get stock/bolt").stdout.strip() == "99"
-    user.run("raftcoord key rm stock/bolt")  # later tests require a cluster without keys
+    user.run("raftcoord key delete stock/bolt")  # later tests require a cluster without keys
 
 
 def test_a_killed_node_comes_back(user: User) -> None:
