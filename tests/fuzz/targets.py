@@ -5,8 +5,7 @@ from typing import NamedTuple
 
 from hypothesis import strategies as st
 
-from tests.fuzz import api as doors
-from tests.fuzz import data, peers
+from tests.fuzz import api, data, peers
 
 
 class Target(NamedTuple):
@@ -21,9 +20,9 @@ TARGETS = {
     "hello": Target(peers.HELLOS, peers.hello),
     "frames": Target(peers.FRAMES, peers.frames),
     "connection": Target(peers.CONNECTIONS, peers.connection),
-    "json": Target(doors.plays(packed=False), doors.http),
-    "msgpack": Target(doors.plays(packed=True), doors.http),
-    "stream": Target(doors.STREAMS, doors.stream),
+    "json": Target(api.plays(packed=False), api.http),
+    "msgpack": Target(api.plays(packed=True), api.http),
+    "stream": Target(api.STREAMS, api.stream),
     "entry": Target(data.ENTRIES, data.entry),
     "state": Target(data.states(), data.state),
     "snapshot": Target(data.SNAPSHOTS, data.snapshot),
