@@ -19,10 +19,10 @@ from msgspec import Struct
 
 MAX_AHEAD: Final = 1 << 20
 """Bytes that are parsed beyond the oldest waiting call. This bounds its wait, and the memory."""
-AT_PACER: Final = 4
+AT_PACER: Final = 8
 """Calls of a connection that wait in the pacer's queue, so that connections take turns there.
-With more, a quiet client waits longer behind busy ones. With fewer, a connection would start fewer
-calls in a turn than one slice of its input holds."""
+With more, a quiet client waits longer behind busy ones. With fewer, a busy connection is slower
+when turns are long, because it starts at most this many calls in a turn."""
 
 
 class NewCall(Struct, gc=False):

@@ -241,7 +241,9 @@ class GrpcConnection(Http2Protocol):
             stream.readable.set()
         elif isinstance(event, events.StreamReset):
             self._cancel(number)
-            if self._loop.time() - stream.opened_at < NEW_FOR:
+            # Behind a backlog, an ordinary client cancels thousands of calls as their deadlines
+            # pass. The queue then limits how fast its calls start, however many it cancels.
+            if self._loop.time() - stream.opened_at < NEW_FOR and not self._queue.waiting:
                 self._resets.count(self._loop.time())
         elif isinstance(event, events.WindowUpdated):
             stream.has_window.set()

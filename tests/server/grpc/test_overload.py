@@ -10,12 +10,13 @@ from h2.connection import H2Connection
 
 from cluster.harness.grpc_client import Ended, connected
 from raftcoord.server.flow.pacing import BUDGET, Pacer
-from raftcoord.server.grpc import call_queue, calls
+from raftcoord.server.grpc import call_queue, calls, connection
 from raftcoord.server.grpc.call_queue import AT_PACER
 from raftcoord.server.grpc.connection import SLICE, GrpcConnection
 from raftcoord.server.grpc.messages import decode, encode
 from tests.server.grpc.harness import create, put, serving
 from tests.server.harness import in_loop, until
+from tests.server.routes.etcd_helpers import Etcd
 
 STEPS_PER_TURN = 8
 WRITES = 500
@@ -172,6 +173,33 @@ async def test_cancelled_calls_end_at_once_and_free_their_places(monkeypatch):
         assert await put(client, b"a")
 
 
+@in_loop
+async def test_cancellations_behind_a_backlog_keep_the_connection(monkeypatch):
+    monkeypatch.setattr(connection, "MAX_RESETS", 1)
+    async with slow_node() as (server, client, lease):
+        pacer_of_new_calls = server.http_server.app.http2.args[1]
+        monkeypatch.setattr(pacer_of_new_calls, "next_turn", asyncio.Event().wait)
+        writes = await start_writes(client)
+        await until(lambda: server.active_requests >= WRITES)
+        for write in writes[: WRITES // 2]:  # those that have started, and some that wait
+            write.cancel()
+        await renew(client.open("LeaseKeepAlive"), lease)
+        await until(lambda: server.active_requests == WRITES // 2 + 1)
+
+
+@in_loop
+async def test_keepalive_passes_the_events_of_watches():
+    async with slow_node() as (server, client, lease), connected(server.port) as watcher:
+        watches = [watcher.open("Watch") for _ in range(WRITES)]
+        for watch in watches:
+            await create(watch, key=b"config")
+        await Etcd(server).put(b"config", b"changed")
+        while not any(watch.unread for watch in watches):
+            await asyncio.sleep(0)
+        await renew(client.open("LeaseKeepAlive"), lease)
+        assert sum(bool(watch.unread) for watch in watches) < WRITES / 4
+
+
 @pytest.mark.parametrize("client_leaves", [False, True])
 @in_loop
 async def test_stopping_node_waits_for_waiting_calls_unless_their_client_leaves(client_leaves):
@@ -190,19 +218,19 @@ async def test_stopping_node_waits_for_waiting_calls_unless_their_client_leaves(
 
 
 @in_loop
-async def test_events_of_watches_pass_the_writes_of_other_connections(decoded):
+async def test_events_of_watches_do_not_wait_for_new_calls(decoded, monkeypatch):
     async with slow_node() as (server, client, _), connected(server.port) as writer:
         watch = client.open("Watch")
         for _ in range(20):
             await create(watch, key=b"config")
-        await start_writes(writer, bytes(1_000))
-        await until(lambda: "PutRequest" in decoded)
-        await put(client, b"config")
-        before = len(decoded)
+        pacer_of_new_calls = server.http_server.app.http2.args[1]
+        monkeypatch.setattr(pacer_of_new_calls, "next_turn", asyncio.Event().wait)
+        await start_writes(writer)
+        await until(lambda: server.active_requests > WRITES)
+        await Etcd(server).put(b"config", b"changed")
         for _ in range(20):
-            await watch.receive()
-        assert len(decoded) - before < 2 * 20
-        assert len(decoded) < WRITES, "the node was busy all the time"
+            assert (await watch.receive())["events"]
+        assert "PutRequest" not in decoded
 
 
 @in_loop
