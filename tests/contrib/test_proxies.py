@@ -92,6 +92,13 @@ def test_no_proxy_ends_the_longest_wait() -> None:
         assert min(map(int, seconds)) > MAX_WAIT
 
 
+@pytest.mark.parametrize("name", ["nginx.conf", "nginx-tcp.conf"])
+def test_nginx_tries_a_restarted_node_again_after_a_second(name: str) -> None:
+    """By default it avoids a node for 10 s, so a quick rolling restart leaves none in use."""
+    options = re.findall(r"server 127\.0\.0\.1:\d+ *(.*);", (DEPLOY / name).read_text())
+    assert options == ["fail_timeout=1s"] * 3
+
+
 @pytest.mark.parametrize("name", ["nginx", "haproxy"])
 def test_a_request_is_sent_once(name: str, tmp_path: Path) -> None:
     """Each of the two nodes receives requests and dies before it responds."""

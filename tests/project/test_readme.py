@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from raftcoord.client import Partition
+from raftcoord.client import Client, LockLost, Partition
+from raftcoord.errors import GuardFailed
 from raftcoord.local.data.layout import free_port
 from raftcoord.local.http import NoResponse, request
 from raftcoord.testing import MemoryCluster
@@ -50,10 +51,27 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 
 
 def test_readme_lock_loses_no_update(node: int) -> None:
-    with ThreadPoolExecutor() as pool:
-        outputs = list(pool.map(run_example, [LOCK] * 2, [node] * 2))
-    left = sorted(line.rpartition("; ")[2] for (line,) in outputs)
+    with Client(f"127.0.0.1:{node}") as client, ThreadPoolExecutor() as pool:
+        lock = client.lock("stock/bolt")
+        with lock:
+            outputs = pool.map(run_example, [LOCK] * 2, [node] * 2)
+            wait_for(lambda: lock.contenders()["queue"] == 2, "both copies wait")
+        left = sorted(line.rpartition("; ")[2] for (line,) in outputs)
     assert left == ["98 bolts left", "99 bolts left"]
+
+
+def test_readme_lock_writes_nothing_once_it_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    with MemoryCluster() as cluster, cluster.client() as observer:
+
+        def lose_lock_and_read(*_: object) -> int:
+            cluster.end_sessions()
+            return 100
+
+        with monkeypatch.context() as patch:
+            patch.setattr(type(observer.keys), "get", lose_lock_and_read)
+            with pytest.raises((GuardFailed, LockLost)):
+                exec(re.sub(r"localhost:8080[^\"]*", cluster.address, LOCK), {})
+        assert observer.keys.get("stock/bolt") is None
 
 
 def test_readme_ring_divides_the_tenants_among_workers() -> None:

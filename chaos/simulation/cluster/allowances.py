@@ -59,7 +59,7 @@ CUT_OFF_WATCH = 10.0
 
 A node that is cut off keeps the watch open for a while, and the client moves only when it ends.
 
-Manual: reference/api.md: "15 to 20 s"
+Manual: reference/api.md: "cut off from the leader for 15 to 20 s"
 """
 
 RETRY_JITTER = 0.25
