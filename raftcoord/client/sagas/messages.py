@@ -41,8 +41,8 @@ class Message(msgspec.Struct, frozen=True):
         uid: identifies the transaction even if its cluster is wiped and recreated.
         results: the results so far, by participant.
         dropped_results: the participants whose results could not be stored.
-        identity: the identity that began the transaction. None if it began without access control
-            or below feature level 4, if the leader is older than 0.3.0, and in a `Saga`.
+        identity: the identity that began the transaction. None if it began without access control,
+            if the cluster is too old to send it, and in a `Saga`.
         expires_in: seconds that were left of the transaction's timeout when the request was made.
             None once there is a decision, or if the leader is too old to send it.
     """
