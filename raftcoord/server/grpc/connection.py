@@ -242,8 +242,9 @@ class GrpcConnection(Http2Protocol):
         elif isinstance(event, events.StreamReset):
             self._cancel(number)
             # Behind a backlog, an ordinary client cancels thousands of calls as their deadlines
-            # pass. The queue then limits how fast its calls start, however many it cancels.
-            if self._loop.time() - stream.opened_at < NEW_FOR and not self._queue.waiting:
+            # pass. The queue then limits how fast its calls start, but keepalives bypass it.
+            is_limited = self._queue.waiting and stream.pacer is not self._keepalive_pacer
+            if self._loop.time() - stream.opened_at < NEW_FOR and not is_limited:
                 self._resets.count(self._loop.time())
         elif isinstance(event, events.WindowUpdated):
             stream.has_window.set()

@@ -1,6 +1,7 @@
 """The methods of etcd's services, and how their calls are served."""
 
 import asyncio
+import traceback
 from collections.abc import Awaitable, Callable
 from contextlib import closing, nullcontext
 from typing import Final, NamedTuple
@@ -38,11 +39,13 @@ async def _keep_alive(call: Call) -> None:
     places = asyncio.Semaphore(MAX_RENEWALS)
     failures: list[Failure] = []
     unsent: list[Encoded] = []
+    reader: asyncio.Task[None] | None = None
 
     async def renew(message: Body) -> None:
         response = await call.attempt(message)
         if isinstance(response, Failure):
             failures.append(response)
+            assert reader is not None
             reader.cancel()  # the other renewals still get their responses
         else:
             unsent.append(await call.encode(response.value["result"]))
@@ -62,8 +65,11 @@ async def _keep_alive(call: Call) -> None:
             await places.acquire()
             tasks.create_task(renew(message))
 
-    async with asyncio.TaskGroup() as tasks:
-        reader = tasks.create_task(read())
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            reader = tasks.create_task(read())
+    finally:
+        reader = None  # a cancelled reader would form a cycle with `renew`, through its traceback
     if failures:
         raise CallFailed(failures[0].code, failures[0].text)
 
@@ -167,4 +173,10 @@ async def serve(
             path=method.path,
             kinds=kinds,
         )
-        await method.run(call)
+        try:
+            await method.run(call)
+        except asyncio.CancelledError as error:
+            # In Python 3.11, a TaskGroup's frame and this exception refer to each other. If a slow
+            # pass of the `collector` has frozen the call, that cycle would keep it for an hour.
+            traceback.clear_frames(error.__traceback__)
+            raise

@@ -7,7 +7,7 @@ earlier one would lose events at the next reconnect; one with an older revision 
 
 import asyncio
 from contextlib import closing
-from itertools import count
+from itertools import count, filterfalse
 
 from raftcoord.errors import Overloaded, RaftcoordError
 from raftcoord.server.grpc.calls import NO_LEADER, Call, failed
@@ -46,7 +46,8 @@ class _WatchStream:
         self._tasks = asyncio.TaskGroup()
         self._watches: dict[int, Watch] = {}
         self._senders: dict[int, asyncio.Task[None]] = {}
-        self._unused_ids = (number for number in count() if number not in self._watches)
+        # A generator expression would refer to `self`, and so form a reference cycle.
+        self._unused_ids = filterfalse(self._watches.__contains__, count())
         self._progress_requests = 0
         self._reporter: asyncio.Task[None] | None = None
 

@@ -1,6 +1,7 @@
 """The order in which a busy node serves gRPC. The pacer's clock counts steps, not time."""
 
 import asyncio
+import gc
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from itertools import count, pairwise
@@ -9,11 +10,13 @@ import pytest
 from h2.connection import H2Connection
 
 from cluster.harness.grpc_client import Ended, connected
+from raftcoord.server.collector import paused
 from raftcoord.server.flow.pacing import BUDGET, Pacer
 from raftcoord.server.grpc import call_queue, calls, connection
 from raftcoord.server.grpc.call_queue import AT_PACER
 from raftcoord.server.grpc.connection import SLICE, GrpcConnection
 from raftcoord.server.grpc.messages import decode, encode
+from raftcoord.server.grpc.stream import Stream
 from tests.server.grpc.harness import create, put, serving
 from tests.server.harness import in_loop, until
 from tests.server.routes.etcd_helpers import Etcd
@@ -185,6 +188,42 @@ async def test_cancellations_behind_a_backlog_keep_the_connection(monkeypatch):
             write.cancel()
         await renew(client.open("LeaseKeepAlive"), lease)
         await until(lambda: server.active_requests == WRITES // 2 + 1)
+        for _ in range(5):  # these bypass the backlog, so they still count
+            client.h2.reset_stream(client.open("LeaseKeepAlive").number)
+        client.flush()
+        await until(client.goaway.done)
+        assert "cancelled calls" in client.goaway.result()
+
+
+@pytest.mark.parametrize("method", ["LeaseKeepAlive", "Watch"])
+@in_loop
+async def test_cancelled_stream_is_freed_without_the_garbage_collector(method):
+    def live_streams():
+        return sum(isinstance(found, Stream) for found in gc.get_objects())
+
+    async with serving() as (server, client):
+        gc.collect()
+        with paused():
+            before = live_streams()
+            streams = [client.open(method) for _ in range(20)]
+            await put(client, b"a")
+            assert live_streams() >= before + len(streams)
+            for stream in streams:
+                stream.cancel()
+            await put(client, b"a")
+            await until(lambda: not server.active_requests)
+            assert live_streams() < before + len(streams) / 4
+
+
+@in_loop
+async def test_connection_starts_several_calls_in_a_turn_that_has_time(decoded):
+    """With fewer than six, it was slower than in 0.6.0 beside other work that makes turns long."""
+    async with serving() as (server, _):
+        app = server.http_server.app
+        app.http2 = partial(GrpcConnection, app, Pacer(lambda: 0.0))
+        async with connected(server.port) as client:
+            responses = asyncio.gather(*(write.receive() for write in await start_writes(client)))
+            assert max(await growth_per_turn(lambda: len(decoded), responses)) > 6
 
 
 @in_loop
