@@ -19,10 +19,11 @@ from msgspec import Struct
 
 MAX_AHEAD: Final = 1 << 20
 """Bytes that are parsed beyond the oldest waiting call. This bounds its wait, and the memory."""
-AT_PACER: Final = 8
+AT_PACER: Final = 4
 """Calls of a connection that wait in the pacer's queue, so that connections take turns there.
-With more, a quiet client waits longer behind busy ones. With fewer, a busy connection is slower
-when turns are long, because it starts at most this many calls in a turn."""
+A connection starts at most this many calls in a turn, which slows a busy one when turns are long.
+With more, a quiet client waits longer behind busy ones, and an overloaded node completes fewer
+calls: with 8, the gRPC cases of `bench --only overload` often kept under half of their capacity."""
 
 
 class NewCall(Struct, gc=False):
