@@ -36,6 +36,13 @@ def client_of(nodes: OwnNodes) -> Client:
     return Client([f"127.0.0.1:{http}" for _, http in nodes.ports.values()], retry_timeout=2)
 
 
+def begin_idle_node(nodes: OwnNodes) -> None:
+    """Start n1 alone, and wait until its files keep their names, so that they can be copied."""
+    nodes.begin("n1")
+    wait_for(lambda: nodes.status("n1")["counters"]["snapshots"], "the first snapshot")
+    wait_for(lambda: not any(nodes.folder.glob("data-n1/*/*.tmp")), "the temporary files to go")
+
+
 @contextmanager
 def load(nodes: OwnNodes) -> Iterator[list[int]]:
     """Fill a journal file with every 20 writes. Yield the numbers of the acknowledged ones."""
@@ -139,7 +146,7 @@ def test_busy_nodes_continue_in_copies_on_another_disk(nodes: OwnNodes) -> None:
 def test_node_that_stops_before_it_notices_a_stale_copy_does_not_start_on_it(
     nodes: OwnNodes,
 ) -> None:
-    nodes.begin("n1")
+    begin_idle_node(nodes)
     data, copy, away = (nodes.folder / name for name in ("data-n1", "copy", "away"))
     shutil.copytree(data, copy)
     with client_of(nodes) as client:
@@ -215,7 +222,7 @@ def test_can_stop_does_not_count_an_idle_node_whose_folder_is_moved(nodes: OwnNo
 def test_node_writes_a_snapshot_after_its_snapshot_folder_was_deleted(
     nodes: OwnNodes,
 ) -> None:
-    nodes.begin("n1")
+    begin_idle_node(nodes)
     snapshots = nodes.folder / "data-n1/snapshots"
     shutil.rmtree(snapshots)
     wait_for(snapshots.exists, "the new folder", 10)
@@ -226,7 +233,7 @@ def test_node_writes_a_snapshot_after_its_snapshot_folder_was_deleted(
 @pytest.mark.parametrize("is_deleted", [False, True], ids=["moved", "deleted"])
 def test_node_notices_a_copy_in_the_place_of_its_folder(nodes: OwnNodes, is_deleted: bool) -> None:
     """All files exist, and the copy lacks whatever the node acknowledges from then on."""
-    nodes.begin("n1")
+    begin_idle_node(nodes)
     data, copy, away = (nodes.folder / name for name in ("data-n1", "copy", "away"))
     shutil.copytree(data, copy)
     with client_of(nodes) as client:
