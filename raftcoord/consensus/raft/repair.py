@@ -51,7 +51,7 @@ class Repair:
         self._snapshotter = snapshotter
         self.damaged: list[str] = []
         self.last_replaced: str | None = None
-        self.verifier = Verifier(core.environment, self._presumed_intact, self._found)
+        self.verifier = Verifier(core.environment, self._presumed_intact, self._on_damage)
         core.log.folders.add(core.snapshots.folder)
         self._missing: set[str] = set()
         """The damaged files that can come back, as a moved folder does."""
@@ -179,7 +179,7 @@ class Repair:
         """
         for path in missing:
             if path in self._presumed_intact():
-                self._found(path, MISSING)
+                self._record_damage(path, MISSING)
         if any(path not in self.damaged for path in missing):
             return  # compaction has dropped it during the look
         for path in list(self.damaged):
@@ -218,7 +218,16 @@ class Repair:
         """Return the needed files that are not known to be damaged."""
         return {path: file for path, file in self._needed().items() if path not in self.damaged}
 
-    def _found(self, path: str, problem: str) -> None:
+    def _on_damage(self, path: str, problem: str) -> None:
+        """Act on the verifier's finding, which can be the first sign of a lost folder."""
+        self._record_damage(path, problem)
+        if problem == MISSING and self._lacks_any([path]):
+            self._suspend()
+        # A file with other contents can belong to a stale copy. Only a look can tell.
+        if not self._is_looking:
+            self._look()
+
+    def _record_damage(self, path: str, problem: str) -> None:
         core = self._core
         text = "%s: %s is damaged: %s; replacing it from memory, so do not stop this node"
         _log.error(text, core.me, path, problem)

@@ -113,6 +113,40 @@ def test_sync_that_ends_after_the_member_has_noticed_is_not_acknowledged() -> No
     assert log.synced == synced
 
 
+@pytest.mark.parametrize("folder", [JOURNAL, SNAPSHOTS])
+def test_member_acknowledges_nothing_once_verification_has_missed_a_file(folder: str) -> None:
+    world = cluster()
+    world["B"].snapshotter.take_snapshot()
+    world.pump(rounds=2, dt=0.001)
+    environment, disk = world.members["B"].environment, world.disks["B"]
+    path = f"{folder}/{min(disk.list(folder))}"
+    original = disk.take(folder)
+    environment.hold("bulk")
+    world["B"].repair.verifier.verify_now(path)
+    environment.release(1)  # the look for the folders has yet to run
+    assert world["B"].repair.damaged == [path]
+    before = acknowledged_by_b(world)
+    write(world, ["second"])
+    assert acknowledged_by_b(world) == before
+    disk.put(original)
+    environment.release()
+    catch_up(world)
+    assert acknowledged_by_b(world) == before + 1
+    restarts_with(world, ["second"])
+
+
+def test_stale_copy_that_fails_verification_is_guarded_at_once() -> None:
+    world = cluster()
+    displace(world, "data", is_deleted=False, leaves_copy=True)
+    write(world, ["second"])
+    world["B"].repair.verifier.verify_now(world["B"].core.log.stored_files()[-1].path)
+    before = acknowledged_by_b(world)
+    write(world, ["third"])
+    assert acknowledged_by_b(world) == before
+    with pytest.raises(DataDamaged, match="had acknowledged more"):
+        world.restart("B", power=True)
+
+
 def test_member_repeats_no_acknowledgement_of_a_lost_entry() -> None:
     world = cluster()
     world.propose("A", "second")
