@@ -89,7 +89,7 @@ class Repair:
         restorations = log.folders.restorations
         # A deleted folder takes the journal's files from the oldest on, and a deleted spare file
         # becomes the newest. Looking for those in between would only occupy the lane.
-        between = set() if self.damaged else set(journal[1:-1])
+        between = set() if self.damaged or was_suspended else set(journal[1:-1])
         has_adopted = self._has_adopted
         swapped = set(self._swapped)
         displaced: list[str] = []
@@ -119,10 +119,10 @@ class Repair:
                 if log.folder in displaced and log.folders.restorations > restorations:
                     self._note_adoption()
                 # The node has kept running during the look. If it needs a new file by now, or is
-                # writing one, the look does not prove that a restart would find everything. Such a
-                # look may suspend the journal, but not resume it.
+                # writing one, the look does not prove that a restart would find everything. Nor
+                # does a look that has skipped files. It may suspend the journal, but not resume it.
                 is_unchanged = self._needed().keys() <= needed.keys() and not log.is_replacing
-                is_complete = is_unchanged and error is None and not displaced
+                is_complete = is_unchanged and error is None and not (displaced or between)
                 self._update_damage(needed, missing, is_complete=is_complete)
                 if log.folder in displaced or self._lacks_any(missing):
                     self._suspend()
@@ -221,11 +221,10 @@ class Repair:
     def _on_damage(self, path: str, problem: str) -> None:
         """Act on the verifier's finding, which can be the first sign of a lost folder."""
         self._record_damage(path, problem)
-        if problem == MISSING and self._lacks_any([path]):
+        if problem == MISSING:
             self._suspend()
-        # A file with other contents can belong to a stale copy. Only a look can tell.
-        if not self._is_looking:
-            self._look()
+        elif not self._is_looking:
+            self._look()  # a file with other contents can belong to a stale copy
 
     def _record_damage(self, path: str, problem: str) -> None:
         core = self._core

@@ -123,7 +123,7 @@ def test_member_acknowledges_nothing_once_verification_has_missed_a_file(folder:
     original = disk.take(folder)
     environment.hold("bulk")
     world["B"].repair.verifier.verify_now(path)
-    environment.release(1)  # the look for the folders has yet to run
+    environment.release(1)  # only the verifier's step
     assert world["B"].repair.damaged == [path]
     before = acknowledged_by_b(world)
     write(world, ["second"])
@@ -133,6 +133,35 @@ def test_member_acknowledges_nothing_once_verification_has_missed_a_file(folder:
     catch_up(world)
     assert acknowledged_by_b(world) == before + 1
     restarts_with(world, ["second"])
+
+
+def test_look_that_skips_a_missing_file_does_not_end_the_suspension() -> None:
+    world = cluster()
+    write(world, LARGE)
+    environment = world.members["B"].environment
+    middle = world["B"].core.log.stored_files()[1].path
+    world.disks["B"].remove(middle)
+    environment.hold("bulk", "fork")
+    world["B"].repair.verifier.verify_now(middle)
+    world.pump(rounds=11, dt=repair.LOOK_INTERVAL / 10)
+    world["B"].repair.check()  # this look begins before the verifier has reported
+    environment.release(4)
+    before = acknowledged_by_b(world)
+    write(world, ["second"])
+    assert acknowledged_by_b(world) == before
+    environment.release()
+    catch_up(world)
+    restarts_with(world, [*LARGE, "second"])
+
+
+def test_verification_that_ends_after_a_stop_creates_no_folder() -> None:
+    world = cluster()
+    environment, disk = world.members["B"].environment, world.disks["B"]
+    environment.hold("bulk")
+    world["B"].repair.verifier.verify_now(world["B"].core.log.stored_files()[0].path)
+    disk.delete("data")
+    environment.release()  # a stopped node runs no periodic check
+    assert not disk.exists("data")
 
 
 def test_stale_copy_that_fails_verification_is_guarded_at_once() -> None:
