@@ -97,7 +97,7 @@ def flip_running(ctx: FaultContext) -> bool:
         ranges = [(f"{SNAPSHOTS}/{marker.name}", 0, marker.size)]
     if not ranges:
         return False
-    _verify_often(node)
+    verify_often(node)
     _Damage(ctx, node, rng.choice(ranges[-3:] if rng.random() < 0.5 else ranges))
     return True
 
@@ -148,7 +148,8 @@ def is_calm(ctx: FaultContext, name: str) -> bool:
     return can_repair(ctx.world) and not is_delayed
 
 
-def _verify_often(node: Node) -> None:
+def verify_often(node: Node) -> None:
+    """Shorten the pause between a member's background verifications."""
     node.raft.repair.verifier.pause = _SHORT_PAUSE
 
 
@@ -186,7 +187,7 @@ class _Damage:
             return
         if self._follower is not None and not self._is_needed_by(self._follower):
             self._follower, self._calm_since = None, world.loop.time()
-            _verify_often(self._node)
+            verify_often(self._node)
         if not is_calm(ctx, name):
             self._calm_since = world.loop.time()
         elif world.loop.time() - self._calm_since > REPAIR_TIME:

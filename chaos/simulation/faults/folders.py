@@ -17,6 +17,7 @@ from chaos.simulation.faults.corruption import (
     SNAPSHOTS,
     intact_node,
     is_calm,
+    verify_often,
 )
 from chaos.simulation.faults.data_loss import restart_damaged
 from chaos.simulation.judges.base import DURABILITY
@@ -54,6 +55,8 @@ def _displace(ctx: FaultContext, *, is_deleted: bool) -> bool:
         return False
     folder = ctx.rng.choice((DATA, DATA, JOURNAL, SNAPSHOTS))
     _Displacement(ctx, node, folder, is_deleted=is_deleted, leaves_copy=ctx.rng.random() < 0.6)
+    if ctx.rng.random() < 0.3:
+        verify_often(node)  # the verifier may then notice the loss before a look does
     return True
 
 
