@@ -51,7 +51,12 @@ class Repair:
         self._snapshotter = snapshotter
         self.damaged: list[str] = []
         self.last_replaced: str | None = None
-        self.verifier = Verifier(core.environment, self._presumed_intact, self._on_damage)
+        self.verifier = Verifier(
+            core.environment,
+            needed=self._presumed_intact,
+            is_in_place=core.log.folders.is_in_place,
+            on_damage=self._on_damage,
+        )
         core.log.folders.add(core.snapshots.folder)
         self._missing: set[str] = set()
         """The damaged files that can come back, as a moved folder does."""
@@ -223,8 +228,8 @@ class Repair:
         self._record_damage(path, problem)
         if problem == MISSING:
             self._suspend()
-        elif not self._is_looking:
-            self._look()  # a file with other contents can belong to a stale copy
+            # If the guard fails, the next look repeats it and logs the error.
+            self._core.environment.run(self._core.log.guard_copy(), lambda *_: None, lane="bulk")
 
     def _record_damage(self, path: str, problem: str) -> None:
         core = self._core

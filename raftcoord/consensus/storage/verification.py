@@ -9,6 +9,7 @@ opens the file anew: it delays neither the journal nor a removal, and notices a 
 """
 
 import errno
+import os
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -72,6 +73,7 @@ class Verifier:
 
     Args:
         needed: returns the files that a restart would read now, by path.
+        is_in_place: returns whether a folder's path still leads to the node's own folder. Blocks.
         on_damage: called with the path of such a file, and a description of the damage.
 
     Attributes:
@@ -81,12 +83,15 @@ class Verifier:
     def __init__(
         self,
         environment: Environment,
+        *,
         needed: Callable[[], dict[str, StoredFile]],
+        is_in_place: Callable[[str], bool],
         on_damage: Callable[[str, str], None],
     ) -> None:
         self.pause = PAUSE
         self._environment = environment
         self._needed = needed
+        self._is_in_place = is_in_place
         self._on_damage = on_damage
         self._checks: deque[_Check] = deque()
         self._is_reading = False
@@ -120,6 +125,12 @@ class Verifier:
         self._allowance -= count
         self._is_reading = True
 
+        def step() -> str | None:
+            problem = check.step(self._environment.disk, count)
+            if problem and not self._is_in_place(os.path.dirname(check.file.path)):
+                return MISSING  # the path leads to a stale copy
+            return problem
+
         def done(problem: str | None, error: BaseException | None) -> None:
             self._is_reading = False
             if isinstance(error, FileNotFoundError):
@@ -135,5 +146,4 @@ class Verifier:
                 self._on_damage(check.file.path, problem)
             self._read()
 
-        disk = self._environment.disk
-        self._environment.run(lambda: check.step(disk, count), done, lane="bulk")
+        self._environment.run(step, done, lane="bulk")

@@ -164,14 +164,18 @@ def test_verification_that_ends_after_a_stop_creates_no_folder() -> None:
     assert not disk.exists("data")
 
 
-def test_stale_copy_that_fails_verification_is_guarded_at_once() -> None:
+def test_member_acknowledges_nothing_once_a_stale_copy_has_failed_verification() -> None:
     world = cluster()
     displace(world, "data", is_deleted=False, leaves_copy=True)
     write(world, ["second"])
+    environment = world.members["B"].environment
+    environment.hold("bulk")
     world["B"].repair.verifier.verify_now(world["B"].core.log.stored_files()[-1].path)
+    environment.release(1)  # only the verifier's step
     before = acknowledged_by_b(world)
     write(world, ["third"])
     assert acknowledged_by_b(world) == before
+    environment.release()
     with pytest.raises(DataDamaged, match="had acknowledged more"):
         world.restart("B", power=True)
 
