@@ -30,12 +30,15 @@ class Contract(NamedTuple):
     Args:
         raises: names of the exceptions that may leave it.
         requests: most requests that it makes in turn; infinity if it may run for ever.
+        opens_session: whether a request for a session may come first. One `request_timeout` covers
+            both, but each has its own `retry_timeout`.
         catch_ups: how often it may wait for the client's copy of a ring.
         is_cleanup: whether `request_timeout` does not apply.
     """
 
     raises: tuple[str, ...] = OUTAGE
     requests: float = 1
+    opens_session: bool = False
     catch_ups: int = 0
     is_cleanup: bool = False
 
@@ -47,6 +50,7 @@ CONTRACTS = {
     "run": Contract((), inf),  # `election.run` and `Saga.work`
     "read": Contract(("Unavailable",)),
     "write": Contract(),
+    "write in a session": Contract(opens_session=True),
     "open watch": Contract(("Unavailable",)),
     "open mirror": Contract(("Unavailable",), requests=3),  # watch, one page, confirmation
     "next change": Contract((), inf),
@@ -83,9 +87,11 @@ class Call(NamedTuple):
     def limit(self) -> float:
         """The time within which the call must end."""
         each = self.retry_timeout + (ACQUIRE_GRACE if self.kind == "acquire" else ATTEMPTS)
+        contract = CONTRACTS[self.kind]
+        if contract.opens_session:
+            each *= 2
         if self.has_deadline:
             each = min(each, self.request_timeout)
-        contract = CONTRACTS[self.kind]
         return self.wait + contract.requests * each + contract.catch_ups * CATCH_UP
 
     def broken_promises(self, error: str | None, seconds: float) -> Iterator[str]:

@@ -62,7 +62,7 @@ class Registration(Program):
 
     async def step(self) -> None:
         async with self.calls():
-            self.begin("write")
+            self.begin("write in a session")
             self._lost.clear()
             await self.client.keys.put(
                 self._key, True, ephemeral=True, ttl=self.ttl, on_lost=lambda _: self._lost.set()

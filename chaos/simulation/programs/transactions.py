@@ -31,7 +31,7 @@ class Coordinator(Program):
     async def step(self) -> None:
         transaction = self.client.transaction(PARTICIPANTS, ttl=self.ttl, timeout=600)
         async with self.calls():
-            self.begin("write")
+            self.begin("write in a session")
             try:
                 async with transaction:
                     await self._prepare(transaction)

@@ -127,12 +127,14 @@ class Replica:
             _log.warning("the mirror of %r is stale after a fork, retrying", self.prefix)
 
     async def _run(self) -> None:
-        backoff, until = Backoff(), now() + self._connection.retry_timeout
+        backoff, until = Backoff(), math.inf
         while True:
             confirmed_at = self.confirmed_at
             try:
                 await self._follow()
             except RaftcoordError as error:
+                # As for any request, `retry_timeout` counts from the first failure.
+                until = min(until, now() + self._connection.retry_timeout)
                 has_moved_on = isinstance(error, RevisionForgotten | UnknownVersion)
                 may_retry = self._was_complete or (has_moved_on and now() < until)
                 if not may_retry or error.fields.get("reason") == "closed":

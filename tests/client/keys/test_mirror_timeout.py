@@ -1,15 +1,17 @@
-"""`request_timeout` limits each step of a mirror's opening, not the whole download."""
+"""The time limits of a mirror's opening apply to each step, not to the whole download."""
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
 
 from raftcoord.client import AsyncClient, Unavailable
-from raftcoord.client.keys import store
+from raftcoord.client.keys import replica, store
 from raftcoord.client.keys.events import KeyEvents
 from raftcoord.client.transport.stream import Stream
+from raftcoord.errors import RevisionForgotten
 from tests.client.simulated import Scene
 from tests.client.virtual import virtual_world
 
@@ -29,6 +31,32 @@ def test_download_may_outlast_request_timeout(monkeypatch: pytest.MonkeyPatch) -
         began = world.loop.time()
         assert world.run(read) == KEYS
         assert world.loop.time() - began > LIMIT
+
+
+def outdate_lists(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
+    """Let this many lists take 15 s, as during an outage, and then miss their version."""
+
+    async def list_at(*arguments: Any) -> Any:
+        nonlocal count
+        if (count := count - 1) < 0:
+            return await store.list_at(*arguments)
+        await asyncio.sleep(15)
+        raise RevisionForgotten("this version is no longer kept")
+
+    monkeypatch.setattr(replica, "list_at", list_at)
+
+
+def test_opening_that_an_outage_has_outdated_starts_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    outdate_lists(monkeypatch, 1)
+    with virtual_world() as world:
+        world.run(lambda client: client.keys.commit(KEYS))
+        assert world.run(read) == KEYS
+
+
+def test_opening_gives_up_after_retry_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    outdate_lists(monkeypatch, 2)
+    with virtual_world() as world, pytest.raises(RevisionForgotten):
+        world.run(read)
 
 
 @pytest.mark.parametrize("step", ["connection", "watch", "page", "confirmation"])
