@@ -82,11 +82,13 @@ class KeyStore:
 
     async def entries(self, prefix: str) -> KeyList:
         """Return the keys with a prefix, all at one version."""
-        prefix, until = arguments.name("prefix", prefix), now() + self.connection.retry_timeout
+        prefix = arguments.name("prefix", prefix)
+        until = math.inf
         while True:
             try:
                 return await list_at(self.connection, prefix)
             except RevisionForgotten:
+                until = min(until, now() + self.connection.retry_timeout)
                 if now() >= until:
                     raise
 

@@ -35,28 +35,36 @@ def test_download_may_outlast_request_timeout(monkeypatch: pytest.MonkeyPatch) -
 
 def outdate_lists(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
     """Let this many lists take 15 s, as during an outage, and then miss their version."""
+    original = store.list_at
 
     async def list_at(*arguments: Any) -> Any:
         nonlocal count
         if (count := count - 1) < 0:
-            return await store.list_at(*arguments)
+            return await original(*arguments)
         await asyncio.sleep(15)
         raise RevisionForgotten("this version is no longer kept")
 
     monkeypatch.setattr(replica, "list_at", list_at)
+    monkeypatch.setattr(store, "list_at", list_at)
 
 
-def test_opening_that_an_outage_has_outdated_starts_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def read_list(client: AsyncClient) -> dict[str, Any]:
+    return {entry.key: entry.value for entry in await client.keys.list("a/")}
+
+
+@pytest.mark.parametrize("reader", [read, read_list])
+def test_read_that_an_outage_has_outdated_starts_again(reader, monkeypatch) -> None:
     outdate_lists(monkeypatch, 1)
     with virtual_world() as world:
         world.run(lambda client: client.keys.commit(KEYS))
-        assert world.run(read) == KEYS
+        assert world.run(reader) == KEYS
 
 
-def test_opening_gives_up_after_retry_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("reader", [read, read_list])
+def test_outdated_read_gives_up_after_retry_timeout(reader, monkeypatch) -> None:
     outdate_lists(monkeypatch, 2)
     with virtual_world() as world, pytest.raises(RevisionForgotten):
-        world.run(read)
+        world.run(reader)
 
 
 @pytest.mark.parametrize("step", ["connection", "watch", "page", "confirmation"])
