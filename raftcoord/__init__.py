@@ -25,7 +25,7 @@ from raftcoord.errors import (
     TransactionDecided,
 )
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 # The client adds the release of its locks. atexit calls functions in reverse order, and the program
 # may register one that needs its locks before it first uses the client, which is imported lazily.

@@ -31,8 +31,9 @@ RELEASES = (
     Release("ed51046b", 5),
     Release("b7cc966e", 6),
     Release("343a2add", 7),
+    Release("6dc9cf54", 8),
 )
-FIRST, V0_1_0B, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0 = RELEASES
+FIRST, V0_1_0B, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, V0_7_0 = RELEASES
 LATEST = RELEASES[-1]
 
 RENAMED_BOUNDS = {

@@ -177,6 +177,6 @@ LEVELS: Final = Levels(
     },
     {},  # level 6: version 0.5.0; every cluster has an origin, see `consensus.rules.identity`
     {},  # level 7: version 0.6.0; see `COUNTED_FAILURES`
-    {"ring.put": Change(3, ("partitions",))},  # level 8
+    {"ring.put": Change(3, ("partitions",))},  # level 8: version 0.7.0
 )
 """The feature levels that this build knows. One with a version is released, and never changes."""

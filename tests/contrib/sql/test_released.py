@@ -2,15 +2,15 @@
 
 import pytest
 
-from raftcoord.client import GuardFailed
+from raftcoord.client import GuardFailed, Saga
 from raftcoord.contrib import sql
 from tests.cluster.harness import wait_for
 from tests.contrib.sql.banks import WITHDRAWAL, each_xa
 from tests.contrib.sql.databases import on
 from tests.contrib.sql.programs import DO, UNDO, apply, effects
-from tests.released import V0_6_0, each_release_since, output_of, released_build
+from tests.released import V0_6_0, V0_7_0, each_release_since, output_of, released_build
 
-pytestmark = each_release_since(V0_6_0)
+each_release = each_release_since(V0_6_0)
 each_database = on("mysql", "mariadb", "sqlite")
 
 PROGRAM = """
@@ -47,6 +47,14 @@ except OutcomeUnknown:
     begun.vote("other")
     result = begun.id
 """
+START_RUN = """
+from raftcoord.client import Saga
+order = Saga("order")
+order.step(lambda message: message.meta["n"], name="charge")
+sql.setup(db)
+result = sql.saga(db, order, meta=dict(n=7), key="42")
+db.commit()
+"""
 
 
 @pytest.fixture
@@ -64,6 +72,7 @@ def run_released(release, database, raftcoord_cluster):
     return run
 
 
+@each_release
 @each_database
 def test_this_build_continues_from_the_released_rows(database, run_released, raftcoord_client):
     database.do("create table effects (action varchar(100))")
@@ -81,6 +90,7 @@ def test_this_build_continues_from_the_released_rows(database, run_released, raf
         sql.fence(db, name="ä", token=1)
 
 
+@each_release
 @each_database
 def test_the_release_continues_from_the_new_rows(database, run_released, raftcoord_client):
     db = database.connect()
@@ -96,6 +106,7 @@ def test_the_release_continues_from_the_new_rows(database, run_released, raftcoo
     assert result == {"repeated": False, "fenced": True}
 
 
+@each_release
 @each_xa
 def test_this_build_commits_a_part_that_the_release_prepared(bank, run_released):
     assert bank.state(run_released(PREPARE)) == "committed"
@@ -103,6 +114,7 @@ def test_this_build_commits_a_part_that_the_release_prepared(bank, run_released)
     assert bank.amount() == 70
 
 
+@each_release
 @each_xa
 def test_the_release_commits_a_part_that_this_build_prepared(bank, run_released):
     number, part = bank.decided()
@@ -110,3 +122,36 @@ def test_the_release_commits_a_part_that_this_build_prepared(bank, run_released)
     recover = "result = [part.outcome for part in sql.recover(client, db)]"
     wait_for(lambda: run_released(recover) == ["committed"], "the part's commit")
     assert (bank.amount(), bank.state(number)) == (70, "finished")
+
+
+def order_saga():
+    order = Saga("order")
+    order.step(lambda message: message.meta["n"], name="charge")
+    return order
+
+
+def check_run(client, sent, key):
+    """Assert that a relayed row has begun the run, which a worker then commits."""
+    order_saga().work(client, once=True)
+    run = order_saga().start(client, {"n": 7}, key="42")
+    assert (sent.outcome, sent.transaction) == ("sent", run.id)
+    assert (key, run.wait(0), run.results) == ("steps/order/42", "commit", {"charge": 7})
+
+
+@each_release_since(V0_7_0)
+@each_database
+def test_this_build_relays_the_released_row_of_a_saga(database, run_released, raftcoord_client):
+    key = run_released(START_RUN)
+    (sent,) = sql.recover(raftcoord_client, database.connect(), wait=0)
+    check_run(raftcoord_client, sent, key)
+
+
+@each_release_since(V0_7_0)
+@each_database
+def test_the_release_relays_the_new_row_of_a_saga(database, run_released, raftcoord_client):
+    db = database.connect()
+    sql.setup(db)
+    key = sql.saga(db, order_saga(), meta={"n": 7}, key="42")
+    db.commit()
+    (sent,) = map(sql.Part._make, run_released("result = sql.recover(client, db, wait=0)"))
+    check_run(raftcoord_client, sent, key)

@@ -19,6 +19,7 @@ from raftcoord.commands import (
     KEY_STORE,
     LEVELS,
     TRACKED,
+    AcknowledgeRing,
     AcquireLock,
     BeginAccess,
     BeginTransaction,
@@ -33,6 +34,7 @@ from raftcoord.commands import (
     FoundCluster,
     Guard,
     JoinRing,
+    LeaveRing,
     OpenSession,
     PutCredential,
     PutIdentity,
@@ -41,6 +43,7 @@ from raftcoord.commands import (
     PutRole,
     RaiseLevel,
     RecordBackup,
+    RingChanged,
     Rule,
     SetBudget,
     TransactionBounds,
@@ -57,7 +60,16 @@ from tests.machine.logs import Entry, LogMaker
 from tests.machine.resources.tracked_helpers import random_command
 from tests.machine.stories_helpers import STORIES
 from tests.machine.story import Story
-from tests.released import FIRST, LATEST, RELEASES, RENAMED_BOUNDS, V0_3_0, Release, released_build
+from tests.released import (
+    FIRST,
+    LATEST,
+    RELEASES,
+    RENAMED_BOUNDS,
+    V0_3_0,
+    V0_7_0,
+    Release,
+    released_build,
+)
 
 REPLAY = Path(__file__).with_name("replay.py")
 SMALL = {
@@ -366,11 +378,57 @@ def test_a_full_budget_leaves_the_same_state(release: Release, level: int) -> No
     assert old == new
 
 
+@cache
+def partition_log(seed: int, level: int) -> list[Entry]:
+    """Return a random log in which members share numbered and named partitions."""
+    random, driver = Random(seed), Driver()
+    log = at_level(level, [])
+    driver.apply(log[0][3])
+
+    def send(command: Any) -> Any:
+        index, version = len(log) + 1, LEVELS.version(command, level)
+        payload = encode(Envelope("n1", 1, index, index, "", command, version))
+        log.append((index, 1, driver.time, payload))
+        return driver.apply(payload).reply
+
+    def named() -> PutRing:
+        names = random.sample("abcdefghijkl", random.randint(1, 12))
+        return PutRing("named", handoff=True, partitions=tuple(names))
+
+    sessions = {member: send(OpenSession(600_000)).id for member in "uvwxyz"}
+    versions = {each.name: send(each).version for each in (PutRing("n", partitions=64), named())}
+    for _ in range(300):
+        driver.time += random.choice((0, 10, 700))
+        ring, member = random.choice(list(versions)), random.choice(list(sessions))
+        session = sessions[member]
+        commands = [
+            JoinRing(ring, member, weight=random.choice((1.0, 2.5)), session=session),
+            LeaveRing(ring, member),
+            AcknowledgeRing(ring, member, versions[ring], session),
+            named(),
+        ]
+        if isinstance(reply := send(random.choices(commands, (4, 2, 3, 1))[0]), RingChanged):
+            versions[reply.name] = reply.version
+    assert min(versions.values()) > 30
+    return log
+
+
+@each_level_from(V0_7_0.level)
+def test_partitions_are_dealt_alike(release: Release, level: int) -> None:
+    old, new = states(release, [partition_log(seed, level) for seed in range(3)])
+    assert old == new
+
+
 @pytest.mark.parametrize(
     ("release", "make_log"),
     [
         pytest.param(release, make_log, id=f"{release.commit}-{make_log.__name__}")
-        for make_log, lowest in ((random_log, BATCHED), (saga_log, TRACKED), (budget_log, BUDGETED))
+        for make_log, lowest in (
+            (random_log, BATCHED),
+            (saga_log, TRACKED),
+            (budget_log, BUDGETED),
+            (partition_log, V0_7_0.level),
+        )
         for release in RELEASES
         if release.level >= lowest
     ],
