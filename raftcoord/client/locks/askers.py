@@ -2,7 +2,7 @@
 
 `asyncio.shield(lock.release())` runs the release in a helper task, and so do `gather`,
 `create_task` and, up to Python 3.11, `wait_for`. The helper must find the grant of its asker. And
-after such an acquire has timed out, its asker must not release the lock of another request.
+no other request may find that grant: neither one that never asked, nor one that has timed out.
 
 asyncio does not record which task has created another, and the body of an `async def` starts only
 in the helper, if at all. So a plain function notes the current task when the program creates the
@@ -15,13 +15,14 @@ run the coroutine in the calling task. That helper's asker is found through its 
 
 import asyncio
 import inspect
+import itertools
 import sys
-from collections.abc import Callable, Coroutine
-from contextvars import ContextVar
+from collections.abc import Callable, Coroutine, Mapping
+from contextvars import Context, ContextVar
 from functools import partial, update_wrapper, wraps
-from types import FunctionType, MethodType
-from typing import Any, Final, TypeVar, cast
-from weakref import WeakKeyDictionary, WeakSet, ref
+from types import FunctionType, MappingProxyType, MethodType
+from typing import Any, Final, NamedTuple, TypeVar, cast
+from weakref import WeakKeyDictionary, ref
 
 Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 Task = asyncio.Task[Any]
@@ -34,16 +35,26 @@ MAX_FREED_CREATORS: Final = 8
 
 
 class _Request:
-    """A task and the lock objects that it has asked for. Its subtasks keep this after its end."""
+    """A task and the lock objects that it has asked for. Its subtasks keep this after its end.
+
+    Attributes:
+        locks: for each lock object, the tick of `_CLOCK` at which the task first asked for it.
+    """
 
     def __init__(self, task: Task) -> None:
         self.task = ref(task)
-        self.locks: WeakSet[Requests] = WeakSet()
+        self.locks: WeakKeyDictionary[Requests, int] = WeakKeyDictionary()
 
 
+_CLOCK: Final = itertools.count(1)
 _REQUESTS: Final = WeakKeyDictionary[Task, _Request]()
-_ANCESTORS: Final = ContextVar[tuple[_Request, ...]]("raftcoord_requests", default=())
-"""Those of the current task and its creators that have asked for any lock, the nearest first."""
+_ANCESTORS: Final = ContextVar[Mapping[_Request, int]](
+    "raftcoord_requests", default=MappingProxyType({})
+)
+"""Those of the current task and its creators that have asked for any lock, the nearest first.
+
+Each has its latest tick. A subtask copies the context, so it sees no tick after its creation.
+"""
 
 
 class Requests:
@@ -51,43 +62,64 @@ class Requests:
 
     def add(self, helper: Task) -> None:
         """Record the current task, or else the task that it helps."""
-        task = (helper, *askers_of(helper))[-1]
+        *helpers, task = helper, *askers_of(helper)
         request = _REQUESTS.get(task) or _REQUESTS.setdefault(task, _Request(task))
-        request.locks.add(self)
-        ancestors = _ANCESTORS.get()
-        if request not in ancestors:
-            forgotten = [each for each in ancestors if each.task() is None][MAX_FREED_CREATORS:]
-            _ANCESTORS.set((request, *(each for each in ancestors if each not in forgotten)))
+        tick = request.locks.setdefault(self, next(_CLOCK))
+        _add_ancestor(request, tick)
+        # The subtasks that a task creates after its `wait_for` copy its context, not the helper's.
+        for waiter in filter(None, map(_in_wait_for, helpers)):
+            task.get_loop().call_soon(_add_ancestor, request, tick, context=waiter.context)
 
-    def of(self, task: Task) -> ref[Task] | None:
-        """Return the calling task or its nearest creator that has asked for the lock, if any.
+    def belongs_to(self, task: Task, asker: ref[Task]) -> bool:
+        """Return whether the calling task is `asker`, or one of its later subtasks.
 
-        The reference may be dead: a request's clean-up can outlive the request's task.
+        A task that has itself asked for the lock is another request, and so are its subtasks.
         """
-        requests = filter(None, (_REQUESTS.get(task), *_ANCESTORS.get()))
-        return next((each.task for each in requests if self in each.locks), None)
+        if (own := _REQUESTS.get(task)) is not None and self in own.locks:
+            return own.task == asker
+        for request, latest in _ANCESTORS.get().items():
+            if (tick := request.locks.get(self)) is not None:
+                return request.task == asker and tick <= latest
+        return False
+
+
+def _add_ancestor(request: _Request, tick: int) -> None:
+    """Record in the current context that its task has asked for a lock object."""
+    ancestors = _ANCESTORS.get()
+    if ancestors.get(request, 0) < tick:
+        omitted = [each for each in ancestors if each.task() is None][MAX_FREED_CREATORS:]
+        omitted.append(request)
+        kept = {each: latest for each, latest in ancestors.items() if each not in omitted}
+        _ANCESTORS.set({request: tick, **kept})
 
 
 def askers_of(task: Task) -> tuple[Task, ...]:
     """Return the task for which this one is calling a lock, then that task's asker, and so on."""
     tasks = [task]
-    asker = _ASKERS.get(task) or _in_wait_for(task)
-    while asker is not None and asker not in tasks:  # deadlocked tasks may wait for each other
+    if (asker := _ASKERS.get(task)) is not None:
         tasks.append(asker)
-        asker = _in_wait_for(asker)
+    # Deadlocked tasks may wait for each other.
+    while (waiter := _in_wait_for(tasks[-1])) is not None and waiter.task not in tasks:
+        tasks.append(waiter.task)
     return tuple(tasks[1:])
 
 
-def _in_wait_for(task: Any) -> Task | None:
+class _Waiter(NamedTuple):
+    """A task that awaits `wait_for`, and the context in which it will resume."""
+
+    task: Task
+    context: Context
+
+
+def _in_wait_for(task: Any) -> _Waiter | None:
     """Return the task that awaits `wait_for(task)` in Python 3.11, if there is one.
 
     That function awaits a future, and gives the task the callback `_release_waiter(future)`.
     """
     for callback, _ in (_HAS_WAIT_FOR_TASKS and task._callbacks) or ():
         if type(callback) is partial and callback.func is vars(asyncio.tasks)["_release_waiter"]:
-            for wakeup, _ in callback.args[0]._callbacks or ():
-                waiting: Task = wakeup.__self__
-                return waiting
+            for wakeup, context in callback.args[0]._callbacks or ():
+                return _Waiter(wakeup.__self__, context)
     return None
 
 

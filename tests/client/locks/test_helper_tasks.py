@@ -108,6 +108,75 @@ def test_subtasks_of_the_holder_use_its_grant(world, in_helper):
 
 
 @each_helper
+def test_request_that_has_never_asked_owns_nothing(world, in_helper):
+    async def hold(lock):
+        await in_helper(lock.acquire())
+        await asyncio.sleep(2)
+        return await lock.release()
+
+    async def scenario(client):
+        lock = client.lock("a")
+        holding = asyncio.create_task(hold(lock))
+        await asyncio.sleep(1)
+        assert not await clean_up(lock)
+        assert not await asyncio.create_task(clean_up(lock))
+        with pytest.raises(NotHolder):
+            await in_helper(lock.release())
+        assert await holding
+
+    world.run(scenario)
+
+
+@pytest.mark.parametrize("uses_other_lock", [False, True])
+def test_earlier_subtask_owns_nothing(world, uses_other_lock):
+    """The requests of a server are earlier subtasks of the task that has started it."""
+
+    async def request(lock):
+        await asyncio.sleep(1)
+        async with other:
+            return await clean_up(lock)
+
+    async def scenario(client):
+        nonlocal other
+        lock, other = client.lock("a"), client.lock("b")
+        if uses_other_lock:
+            async with client.lock("migration"):
+                pass
+        serving = asyncio.create_task(request(lock))
+        await in_gather(lock.acquire())
+        assert not await serving
+
+    other = None
+    world.run(scenario)
+
+
+def test_workers_release_the_permits_of_their_dispatcher_in_any_order(world):
+    async def work(lock, seconds):
+        await asyncio.sleep(seconds)
+        return await lock.release()
+
+    async def scenario(client):
+        lock, workers = client.lock("a", limit=2), []
+        for seconds in 5, 1, 1:
+            await in_gather(lock.acquire())
+            workers.append(asyncio.create_task(work(lock, seconds)))
+        assert await asyncio.gather(*workers) == [True] * 3
+
+    world.run(scenario)
+
+
+def test_thread_of_an_executor_sees_the_grant_of_a_helper(cluster):
+    async def main():
+        async with cluster.async_client() as client:
+            lock = client.lock("a")
+            grant = await in_gather(lock.acquire())
+            loop = asyncio.get_running_loop()
+            assert await loop.run_in_executor(None, lambda: lock.token) == grant.token
+
+    asyncio.run(main())
+
+
+@each_helper
 @pytest.mark.parametrize("wait", [0, 10])
 def test_request_whose_acquire_has_failed_owns_nothing(world, in_helper, wait):
     async def request(lock):
@@ -166,7 +235,7 @@ def test_clean_up_that_starts_before_its_request_fails_owns_nothing(world):
     world.run(scenario)
 
 
-def test_further_locks_of_a_task_leave_its_context_unchanged(world):
+def test_further_locks_of_a_task_do_not_enlarge_its_context(world):
     """Copying a record of all earlier locks for each one would take quadratic time."""
 
     async def scenario(client):
@@ -174,7 +243,8 @@ def test_further_locks_of_a_task_leave_its_context_unchanged(world):
         async with first:
             before = askers._ANCESTORS.get()
             async with second:
-                assert askers._ANCESTORS.get() is before
+                assert askers._ANCESTORS.get().keys() == before.keys()
+                assert all(type(each) is int for each in askers._ANCESTORS.get().values())
 
     world.run(scenario)
 
@@ -342,6 +412,16 @@ def test_grant_of_a_coroutine_under_wait_for_belongs_to_the_waiting_task(world, 
         await asyncio.wait_for(taking(lock), 5)
         assert not await asyncio.create_task(fail_and_clean_up(lock))
         assert await asyncio.wait_for(clean_up(lock), 5)
+
+    world.run(scenario)
+
+
+@pytest.mark.parametrize("taking", [take, take_within_limit])
+def test_later_subtask_sees_the_grant_if_wait_for_has_used_a_helper(world, taking):
+    async def scenario(client):
+        lock = client.lock("a")
+        await asyncio.wait_for(taking(lock), 5)
+        assert await asyncio.create_task(clean_up(lock)) == (sys.version_info < (3, 12))
 
     world.run(scenario)
 
