@@ -37,6 +37,14 @@ def is_stream(name: str) -> bool:
     return False
 
 
+def linked_sibling(name: str) -> str | None:
+    """Return the name of the regular file in the same folder to which a link leads, or None."""
+    if not (os.path.islink(name) and os.path.isfile(name)):
+        return None
+    target = Path(name).resolve()
+    return target.name if target.parent == Path(name).parent.resolve() else None
+
+
 def open_stream(name: str, *, writes: bool) -> BinaryIO:
     """Open a stream. Raises OSError, or UsageError for a terminal."""
     descriptor = _descriptor(name, STDOUT if writes else STDIN)
