@@ -27,8 +27,9 @@ from raftcoord.errors import (
 
 __version__ = "0.8.0"
 
-# The client adds the release of its locks. atexit calls functions in reverse order, and the program
-# may register one that needs its locks before it first uses the client, which is imported lazily.
+# The client adds the release of its locks, for programs in which it cannot wait for the last exit
+# function. atexit calls functions in reverse order, and the client is imported lazily, perhaps only
+# by an exit function.
 _exit_calls = _ExitStack()
 atexit.register(_exit_calls.close)
 

@@ -10,6 +10,7 @@ import pytest
 
 from raftcoord.client import Saga
 from raftcoord.testing.plugin import raftcoord_client, raftcoord_cluster
+from tests.client.runtime.helpers import SIGNAL_IN_NEW_CHILD
 from tests.cluster.harness import wait_for
 from tests.project.runner import ROOT
 
@@ -60,7 +61,7 @@ class Worker:
             self.process = subprocess.Popen(
                 [sys.executable, "-P", "-m", "raftcoord", "worker", "--nodes", nodes, *arguments],
                 cwd=folder,
-                env={**os.environ, "PYTHONPATH": str(ROOT)},
+                env={**os.environ, "PYTHONPATH": f"{ROOT}:{folder / 'site'}"},
                 stderr=log,
             )
 
@@ -94,6 +95,31 @@ def runs(raftcoord_client):
         for name in "first", "second":
             saga.step(print, name=name)
     return [saga.start(raftcoord_client) for saga in sagas]
+
+
+FORKING_APP = """
+import os
+from raftcoord.client import Saga
+
+plain = Saga("plain")
+
+@plain.step
+def first(message):
+    if not (child := os.fork()):
+        os._exit(0)
+    return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+"""
+
+
+def test_sigterm_ends_a_steps_child_in_its_first_moment(start, tmp_path, raftcoord_client):
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/sitecustomize.py").write_text(SIGNAL_IN_NEW_CHILD)
+    (tmp_path / "app.py").write_text(FORKING_APP)
+    saga = Saga("plain")
+    saga.step(print, name="first")
+    run = saga.start(raftcoord_client)
+    start("app:plain")
+    assert (run.wait(60), run.results) == ("commit", {"first": -signal.SIGTERM})
 
 
 def await_steps(folder):

@@ -1,7 +1,9 @@
-"""A check that a ring's members agree on the owner of each sample key."""
+"""Checks and pieces of programs that the client's tests share."""
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from typing import Any
 
 KEYS = [f"user:{number}" for number in range(300)]
@@ -13,6 +15,18 @@ def agree(ring: Any, members: dict[str, Any]) -> bool:
         [name for name, member in members.items() if member.range_of(key)] == [owner]
         for key, owner in ring.get_many(KEYS).items()
     )
+
+
+async def fail_task_group(fails: bool = True) -> None:
+    """Catch the failure of a `TaskGroup`, which leaves `cancelling()` raised before Python 3.13."""
+
+    async def fail() -> None:
+        raise OSError
+
+    with suppress(ExceptionGroup):
+        async with asyncio.TaskGroup() as group:
+            if fails:
+                group.create_task(fail())
 
 
 DAEMON_IN_BLOCK = """

@@ -137,3 +137,22 @@ def test_close_in_an_exit_function_waits_for_no_block(
         program += WAITS_BRIEFLY
     output = environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address)
     assert ("its block has not ended" in output) == is_limit_stated
+
+
+LATE_PATCH = """
+import sys
+from raftcoord.client import Client
+{patch}
+
+with Client(sys.argv[1]) as client, client.lock("a") as grant:
+    spawn(lambda: (sleep(0.01), grant.lost.set()))
+    print(grant.lost.wait(60), type(grant.lost) is sys.modules["threading"].Event)
+"""
+
+
+def test_event_lets_other_greenlets_run_if_gevent_patches_after_our_import(
+    environment: Environment, raftcoord_cluster: MemoryCluster
+) -> None:
+    program = LATE_PATCH.format(patch=PATCH["gevent"])
+    output = environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address)
+    assert output == "True True\n"

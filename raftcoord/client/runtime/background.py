@@ -76,10 +76,11 @@ class Job(Generic[T]):
 
     def result(self) -> T:
         """Wait for the job, then return its result or raise its exception."""
-        if LONGEST_WAIT is None:  # each blocking call comes here, and a timeout would cost time
+        # Each blocking call comes here. Most end soon, and so need no timeout to notice a signal.
+        if LONGEST_WAIT is None and not (self.is_wait and waits.needs_steps()):
             self._waiting.acquire()
         else:
-            while not self._waiting.acquire(timeout=LONGEST_WAIT):
+            while not self._waiting.acquire(timeout=waits.SIGNAL_POLL):
                 pass
         if self.error is not None:
             raise self.error

@@ -106,6 +106,38 @@ def test_next_task_begins_after_the_former_has_ended(
     driver.run(scenario)
 
 
+def test_revoked_task_stops_although_wait_for_drops_its_cancellation(
+    cluster: InspectedCluster,
+) -> None:
+    started, cleaned_up = [], []
+
+    async def fetch(partition: Any) -> None:
+        await partition.revoked.wait()
+        for _ in range(partition.id):  # one of the partitions meets its cancellation exactly
+            await asyncio.sleep(0)
+
+    async def consume(partition: Any) -> None:
+        started.append(partition.id)
+        try:
+            await asyncio.wait_for(fetch(partition), 600)
+            await asyncio.Event().wait()
+        finally:
+            for _ in range(20):
+                await asyncio.sleep(0)
+            cleaned_up.append(partition.id)
+
+    async def scenario(driver: Driver) -> None:
+        ring = driver.client.ring("r")
+        await ring.configure(partitions=8, handoff=True)
+        member = await ring.join("m", run=consume)
+        await driver.until(lambda: len(started) == 8)
+        leaving = asyncio.create_task(member.leave())
+        await driver.until(lambda: len(cleaned_up) == 8)
+        await leaving
+
+    AsyncDriver(cluster).run(scenario)
+
+
 @pytest.mark.parametrize("ending", ["leave", "close", "drain"])
 def test_ending_waits_for_the_tasks(driver: Driver, elsewhere: Ring, ending: str) -> None:
     async def scenario(driver: Driver) -> None:

@@ -11,6 +11,18 @@ from collections.abc import Callable
 from tests.client.harness import InspectedCluster
 from tests.project.runner import ROOT
 
+SIGNAL_IN_NEW_CHILD = """
+import os, signal
+
+def terminate():
+    os.kill(os.getpid(), signal.SIGTERM)
+    if signal.SIGTERM in signal.sigpending():
+        os.write(2, b"the signal is held back\\n")
+
+os.register_at_fork(after_in_child=terminate)
+"""
+"""Code that sends SIGTERM to each new child, before the hooks of later imports have run there."""
+
 
 def started(cluster: InspectedCluster, code: str) -> subprocess.Popen[str]:
     """Start a Python program and return when it has printed `held`."""

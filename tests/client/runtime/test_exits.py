@@ -84,7 +84,7 @@ def test_the_first_signal_ends_the_process_whatever_meets_its_handler(event: str
     assert (done.returncode, done.stdout) == (-signal.SIGTERM, "stopping\nreleased\n")
 
 
-WRAPPED_ATEXIT = """
+WRAPPER = """
 import atexit
 
 def register(function, *arguments, register=atexit.register, kept=[]):
@@ -92,9 +92,8 @@ def register(function, *arguments, register=atexit.register, kept=[]):
     return register(function, *arguments)
 
 atexit.register = register
-atexit.register(print, "before the package")
-import raftcoord
-atexit.register(print, "before the client")
+"""
+LOAD_CLIENT = """
 from raftcoord.client.runtime import exits
 
 class Owner:
@@ -106,13 +105,51 @@ class Owner:
 
 exits.add(owner := Owner())
 """
+IMPORTS = """
+import atexit
+atexit.register(print, "before the package")
+import raftcoord
+atexit.register(print, "before the client")
+"""
+each_atexit = pytest.mark.parametrize("wrapper", ["", WRAPPER], ids=["plain", "wrapped"])
 
 
-def test_release_is_an_exit_function_from_the_import_of_the_package() -> None:
+def lines_of(program: str) -> list[str]:
+    command = [sys.executable, "-c", program]
+    return subprocess.check_output(command, cwd=ROOT, text=True, timeout=WAIT_TIMEOUT).splitlines()
+
+
+EARLY_CLEANUP = """
+import logging, weakref
+
+class Buffered(logging.Handler):
+    def flush(self):
+        print("flush")
+
+logging.getLogger().addHandler(Buffered())
+weakref.finalize(Buffered, print, "finalize")
+"""
+
+
+def test_release_follows_all_exit_functions() -> None:
+    printed = lines_of(EARLY_CLEANUP + IMPORTS + LOAD_CLIENT)
+    assert printed == ["before the client", "before the package", "finalize", "flush", "released"]
+
+
+def test_with_a_wrapped_atexit_release_is_an_exit_function_from_the_import_of_the_package() -> None:
     """A wrapper of `atexit` that keeps its functions must not prevent it."""
-    command = [sys.executable, "-c", WRAPPED_ATEXIT]
-    printed = subprocess.check_output(command, cwd=ROOT, text=True, timeout=WAIT_TIMEOUT)
-    assert printed.splitlines() == ["before the client", "released", "before the package"]
+    printed = lines_of(WRAPPER + IMPORTS + LOAD_CLIENT)
+    assert printed == ["before the client", "released", "before the package"]
+
+
+def test_release_happens_if_an_exit_function_first_loads_the_client() -> None:
+    printed = lines_of(f"{IMPORTS}atexit.register(exec, {LOAD_CLIENT!r}, globals())")
+    assert printed.count("released") == 1
+
+
+def test_dropping_the_exit_functions_releases_nothing() -> None:
+    """multiprocessing does that in a new worker."""
+    assert lines_of(f"{IMPORTS}{LOAD_CLIENT}atexit._clear()") == []
 
 
 WITH_CHILD = """
@@ -123,15 +160,13 @@ util.Finalize(None, print, ["join"], exitpriority=0)
 """
 
 
-def test_release_happens_if_an_exit_function_first_imports_multiprocessing() -> None:
-    program = WRAPPED_ATEXIT + "atexit.register(__import__, 'multiprocessing.pool')"
-    command = [sys.executable, "-c", program]
-    printed = subprocess.check_output(command, cwd=ROOT, text=True, timeout=WAIT_TIMEOUT)
-    assert "released" in printed.splitlines()
+@each_atexit
+def test_release_happens_if_an_exit_function_first_imports_multiprocessing(wrapper: str) -> None:
+    importing = "atexit.register(__import__, 'multiprocessing.pool')"
+    assert "released" in lines_of(wrapper + IMPORTS + LOAD_CLIENT + importing)
 
 
-def test_release_follows_an_earlier_exit_function_of_multiprocessing() -> None:
+@each_atexit
+def test_release_follows_an_earlier_exit_function_of_multiprocessing(wrapper: str) -> None:
     """That function joins the child processes, which may rely on their parent's locks."""
-    command = [sys.executable, "-c", WITH_CHILD + WRAPPED_ATEXIT]
-    printed = subprocess.check_output(command, cwd=ROOT, text=True, timeout=WAIT_TIMEOUT)
-    assert printed.splitlines()[-2:] == ["join", "released"]
+    assert lines_of(WITH_CHILD + wrapper + IMPORTS + LOAD_CLIENT)[-2:] == ["join", "released"]

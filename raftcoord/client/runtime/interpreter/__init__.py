@@ -15,12 +15,19 @@ know who holds a lock and when that holder is gone, and Python has no public API
   that release locks on SIGTERM, but any thread may create the first client.
 - **Which line has called us?** (`program_line`) A warning must name it, and `stacklevel` cannot
   skip a varying number of our frames before Python 3.12.
+- **Has this cancellation arrived?** (`cancel_task`) Python 3.11's `wait_for` can drop it, and the
+  task would work on without its lock.
+- **Run this after all exit functions** (`call_after_exit_functions`). They may still need locks.
 
 An uncertain answer keeps the lock, and the client only warns. Other packages treat a frame as an
 opaque identity. Each answer is tested on every supported Python; add no further heuristic.
 """
 
 from raftcoord.client.runtime.interpreter.blocks import Block, EnteringBlocks, tracked_exit
+from raftcoord.client.runtime.interpreter.last_exit import (
+    call_after_exit_functions,
+    is_last_call_due,
+)
 from raftcoord.client.runtime.interpreter.main_thread import call_in_main_thread, is_unhandled
 from raftcoord.client.runtime.interpreter.stacks import (
     CallSite,
@@ -32,18 +39,23 @@ from raftcoord.client.runtime.interpreter.stacks import (
     has_raised,
     program_line,
 )
+from raftcoord.client.runtime.interpreter.wait_for import DROPS_CANCELLATIONS, cancel_task
 
 __all__ = [
+    "DROPS_CANCELLATIONS",
     "Block",
     "CallSite",
     "EnteringBlocks",
     "Stack",
+    "call_after_exit_functions",
     "call_in_main_thread",
+    "cancel_task",
     "current_stack",
     "frame_of",
     "has_finished",
     "has_other_references",
     "has_raised",
+    "is_last_call_due",
     "is_unhandled",
     "program_line",
     "tracked_exit",

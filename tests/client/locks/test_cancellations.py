@@ -1,0 +1,199 @@
+"""A loss cancels its block once, despite `wait_for` and a failed `TaskGroup`."""
+
+# ruff: noqa: PT012  # a lost lock raises at the end of its block
+
+import asyncio
+import logging
+import sys
+from contextlib import suppress
+
+import pytest
+
+from raftcoord.client import LockLost
+from tests.client.helpers import fail_task_group
+from tests.client.virtual import virtual_world
+
+each_count = pytest.mark.parametrize("group_fails", [False, True], ids=["exact", "raised"])
+
+
+@pytest.fixture
+def world():
+    with virtual_world() as opened:
+        yield opened
+
+
+def completing(future):
+    """Return an `on_lost`. It follows the cancellation, so 3.11's `wait_for` gets both at once."""
+    return lambda _: future.cancelled() or future.set_result(None)
+
+
+async def pass_iterations(count):
+    for _ in range(count):
+        await asyncio.sleep(0)
+
+
+@each_count
+@pytest.mark.parametrize("argument", ["future", "instant", "suspending", "failing"])
+def test_loop_around_wait_for_stops_at_once_and_cleans_up(world, argument, group_fails):
+    async def call(suspends):
+        await pass_iterations(suspends)
+        if argument == "failing":
+            raise OSError
+
+    async def scenario(client):
+        result = asyncio.get_running_loop().create_future()
+        rounds, steps = [], []
+        with pytest.raises(LockLost):
+            async with client.lock("a", max_hold=1, on_lost=completing(result)):
+                await fail_task_group(group_fails)
+                try:
+                    await asyncio.wait_for(result, 60)
+                    for number in range(100):
+                        rounds.append(number)
+                        with suppress(OSError):
+                            calling = (
+                                result if argument == "future" else call(argument != "instant")
+                            )
+                            await asyncio.wait_for(calling, 60)
+                        await pass_iterations(argument == "future")
+                finally:
+                    await asyncio.sleep(30)
+                    steps.append("cleaned up")
+        assert len(rounds) <= 2
+        assert steps == ["cleaned up"]
+        assert asyncio.current_task().cancelling() <= group_fails
+
+    world.run(scenario)
+
+
+def test_deposed_leader_is_called_again_after_a_dropped_cancellation(world):
+    async def scenario(client):
+        result = asyncio.get_running_loop().create_future()
+
+        async def work(term):
+            if result.done():
+                return "second term"
+            asyncio.get_running_loop().call_later(1, term._held.mark_lost, "it was deposed")
+            await asyncio.wait_for(result, 60)
+            return await asyncio.sleep(3_600)
+
+        return await client.election("a").run(work, on_lost=completing(result))
+
+    assert world.run(scenario) == "second term"
+
+
+def test_clean_up_of_the_argument_of_wait_for_is_not_interrupted(world):
+    async def work(steps):
+        try:
+            await asyncio.sleep(60)
+        finally:
+            await asyncio.sleep(5)
+            steps.append("cleaned up")
+
+    async def scenario(client):
+        steps = []
+        with pytest.raises(LockLost):
+            async with client.lock("a", max_hold=1):
+                await asyncio.wait_for(work(steps), 60)
+        return steps
+
+    assert world.run(scenario) == ["cleaned up"]
+
+
+def test_no_cancellation_follows_a_block_that_has_ended_after_the_drop(world):
+    async def scenario(client):
+        result = asyncio.get_running_loop().create_future()
+        with pytest.raises(LockLost):
+            async with client.lock("a", max_hold=1, on_lost=completing(result)):
+                await asyncio.wait_for(result, 60)
+        await asyncio.sleep(1)
+        return asyncio.current_task().cancelling()
+
+    assert world.run(scenario) == 0
+
+
+@pytest.mark.parametrize(("seconds", "is_late"), [(9, False), (40, True)])
+def test_block_that_outlasts_its_loss_is_reported_once_on_3_11(world, caplog, seconds, is_late):
+    async def scenario(client):
+        with pytest.raises(LockLost):
+            async with client.lock("a", max_hold=1):
+                with suppress(asyncio.CancelledError):
+                    await asyncio.sleep(60)
+                await asyncio.sleep(seconds)
+        await asyncio.sleep(30)
+
+    logging.disable(logging.NOTSET)  # the world has disabled logging until its end
+    world.run(scenario)
+    expected = is_late and sys.version_info < (3, 12)
+    assert caplog.text.count("locks/a still runs 10 s after its loss") == expected
+
+
+def test_loss_after_a_failed_task_group_raises_lock_lost(world):
+    async def scenario(client):
+        with pytest.raises(LockLost):
+            async with client.lock("a", max_hold=1):
+                await fail_task_group()
+                await asyncio.sleep(60)
+
+    world.run(scenario)
+
+
+@each_count
+@pytest.mark.parametrize("names", ["ab", "ba"])
+def test_loss_of_two_locks_is_one_cancellation_of_the_outer_block(world, group_fails, names):
+    async def scenario(client):
+        steps = []
+        grants = {name: await client.lock(name).acquire() for name in "ab"}
+        outer, inner = (grants[name] for name in names)
+
+        def lose_both():
+            for grant in grants.values():
+                grant._held.mark_lost("its session has expired")
+
+        with pytest.raises(LockLost, match=f"does not hold {outer.name} "):
+            async with outer:
+                with suppress(LockLost):
+                    async with inner:
+                        await fail_task_group(group_fails)
+                        asyncio.get_running_loop().call_later(1, lose_both)
+                        try:
+                            await asyncio.sleep(60)
+                        finally:
+                            await asyncio.sleep(5)
+                            steps.append("cleaned up")
+                steps.append("worked without the outer lock")
+        return steps
+
+    assert world.run(scenario) == ["cleaned up"]
+
+
+@each_count
+@pytest.mark.parametrize("is_busy", [False, True], ids=["waiting", "busy"])
+@pytest.mark.parametrize("delay", [-3, -1, 0, 1, 3])
+def test_cancellation_that_meets_a_loss_stays_one(world, group_fails, is_busy, delay):
+    """The program cancels the task `delay` iterations of the loop after the loss."""
+
+    async def hold(lock, inside):
+        async with lock as grant:
+            await fail_task_group(group_fails)
+            inside.set_result(grant)
+            try:
+                for _ in range(100):
+                    await asyncio.sleep(0 if is_busy else 60)
+            finally:
+                await asyncio.sleep(5)
+
+    async def scenario(client):
+        inside = asyncio.get_running_loop().create_future()
+        task = asyncio.create_task(hold(client.lock("a"), inside))
+        grant = await inside
+        first, second = task.cancel, grant._handle_loss
+        if delay >= 0:
+            first, second = second, first
+        first()
+        await pass_iterations(abs(delay) - 1)
+        second()
+        await asyncio.wait([task])
+        return task.cancelled()
+
+    assert world.run(scenario)

@@ -1,0 +1,86 @@
+"""A coroutine step's timeout, failure and cancellation stay apart after a failed `TaskGroup`."""
+
+import asyncio
+
+import pytest
+
+from raftcoord.client import Saga
+from tests.client.helpers import fail_task_group
+from tests.client.virtual import virtual_world
+
+
+async def last_error(saga, client):
+    return (await saga.run(client, wait=0)).attempts["step"][-1]["text"]
+
+
+@pytest.fixture
+def world():
+    with virtual_world() as opened:
+        yield opened
+
+
+def test_timeout_after_a_failed_task_group_is_a_failed_attempt(world):
+    saga = Saga("order", attempt_timeout=1)
+
+    @saga.step
+    async def step(message):
+        await fail_task_group()
+        await asyncio.sleep(60)
+
+    assert "attempt_timeout" in world.run(lambda client: last_error(saga, client))
+
+
+def test_timeout_stops_a_loop_around_wait_for(world):
+    saga = Saga("order", attempt_timeout=1)
+
+    @saga.step
+    async def step(message):
+        loop = asyncio.get_running_loop()
+        result = loop.create_future()
+        task = asyncio.current_task()
+
+        def complete_after_the_cancellation():
+            if not task.cancelling():
+                loop.call_soon(complete_after_the_cancellation)
+            elif not result.cancelled():
+                result.set_result(None)
+
+        loop.call_later(1, complete_after_the_cancellation)
+        await asyncio.wait_for(result, 60)
+        await asyncio.sleep(5)
+
+    assert "attempt_timeout" in world.run(lambda client: last_error(saga, client))
+
+
+def test_cancelled_subtask_after_an_earlier_steps_task_group_is_a_failed_attempt(world):
+    saga = Saga("order")
+    saga.step(lambda message: fail_task_group(), name="earlier")
+
+    @saga.step
+    async def step(message):
+        subtask = asyncio.create_task(asyncio.sleep(60))
+        subtask.cancel()
+        await subtask
+
+    assert "awaited a cancelled task" in world.run(lambda client: last_error(saga, client))
+
+
+@pytest.mark.parametrize("seconds", [0.5, 2], ids=["before", "after"])
+def test_cancellation_around_the_timeout_stays_one(world, seconds):
+    saga = Saga("order", attempt_timeout=1)
+
+    @saga.step
+    async def step(message):
+        await fail_task_group()
+        asyncio.get_running_loop().call_later(seconds, asyncio.current_task().cancel)
+        try:
+            await asyncio.sleep(60)
+        finally:
+            await asyncio.sleep(5)
+
+    async def scenario(client):
+        running = asyncio.create_task(saga.run(client, wait=0))
+        await asyncio.wait([running])
+        return running.cancelled()
+
+    assert world.run(scenario)
