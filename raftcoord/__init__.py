@@ -1,6 +1,7 @@
 """raftcoord: locks, hash rings and two-phase commit, coordinated through one Raft log.
 
 - `Client`, `AsyncClient`: the clients.
+- `Saga`, `StepRefused`: functions that are all done or all undone.
 - `LockTimeout`, `Unavailable` and the other exceptions that most programs catch.
 - `raftcoord.client`: the clients' results, options and further exceptions.
 - `raftcoord.simple`: three small classes for a lock, a transaction and a hash ring.
@@ -52,6 +53,8 @@ _FROM_CLIENT = (
     "LockTimeout",
     "Misused",
     "NotOwner",
+    "Saga",
+    "StepRefused",
     "Unavailable",
 )
 
@@ -63,6 +66,8 @@ if TYPE_CHECKING:
         LockTimeout,
         Misused,
         NotOwner,
+        Saga,
+        StepRefused,
         Unavailable,
     )
 
@@ -73,6 +78,8 @@ if TYPE_CHECKING:
         "LockTimeout",
         "Misused",
         "NotOwner",
+        "Saga",
+        "StepRefused",
         "Unavailable",
     ]
 else:

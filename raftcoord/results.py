@@ -233,6 +233,7 @@ class TransactionFields(TypedDict):
     step: NotRequired[str]
     undoing: NotRequired[bool]
     shrunk: NotRequired[bool]
+    holders: NotRequired[int]
 
 
 class TransactionState(TransactionFields):
@@ -261,6 +262,8 @@ class TransactionState(TransactionFields):
         undoing: it has aborted, and participants have work left to undo.
         options: the `StepOptions` that it began with, without `headers`.
         shrunk: its participants and `meta` have been deleted to free memory.
+        holders: how often a process has locked this open run of a `Saga`. Only a read of one
+            transaction has it, from a node that has been running since the run began.
     """
 
     guards: NotRequired[list[dict[str, Any]]]

@@ -56,9 +56,9 @@ from raftcoord.client.options import (
 from raftcoord.client.rings.ranges import Range
 from raftcoord.client.rings.serving import Serving
 from raftcoord.client.runtime import logs as _logs
+from raftcoord.client.sagas.functions import SagaStep, StepRefused
 from raftcoord.client.sagas.messages import Message, receive
 from raftcoord.client.sagas.steps import Saga
-from raftcoord.client.sagas.worker import SagaStep, StepRefused
 from raftcoord.client.sync.client import Client
 from raftcoord.client.sync.elections import Election, Term
 from raftcoord.client.sync.keys import Keys, KeyWatch, Mirror

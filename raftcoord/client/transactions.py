@@ -29,6 +29,7 @@ from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.stream import Response
+from raftcoord.commands.saga_hooks import is_hook_of
 from raftcoord.errors import (
     Forgotten,
     Malformed,
@@ -254,7 +255,12 @@ class BaseTracked(Handle):
             _log.warning(text, participant, self.id)
 
     async def _acknowledge(self, participant: str) -> None:
-        await self._post("acks", {"participant": arguments.name("participant", participant)})
+        body = {"participant": arguments.name("participant", participant)}
+        if is_hook_of(participant, "commit"):  # the cluster refuses that of a worker of 0.7.0
+            if self.decision is None:
+                await self._wait(0)
+            body["decision"] = self.decision or "commit"
+        await self._post("acks", body)
 
 
 async def _send(

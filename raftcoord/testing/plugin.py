@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -82,3 +83,20 @@ def raftcoord_client(raftcoord_cluster: MemoryCluster) -> Iterator[Client]:
     """Provide a `Client` of `raftcoord_cluster`."""
     with raftcoord_cluster.client() as client:
         yield client
+
+
+@pytest.fixture
+def raftcoord_work(
+    raftcoord_cluster: MemoryCluster, raftcoord_client: Client
+) -> Iterator[Callable[..., Any]]:
+    """Provide a function that does one pass of `raftcoord worker`, as in `raftcoord_work(order)`.
+
+    It takes `Saga`s, and relays the outboxes of their `db=` functions and of each further
+    `sql.Database` among its arguments. With `relay=False`, it relays only the latter. It then
+    attempts each unfinished run once, as `Saga.work(once=True)` does. Call it again to retry a
+    failed function. In an asynchronous test, await the call.
+    """
+    from raftcoord.testing.saga_work import SagaWork
+
+    with closing(SagaWork(raftcoord_cluster, raftcoord_client)) as work:
+        yield work

@@ -2,7 +2,10 @@
 
 - `messages`: verifies and parses the leader's requests to a participant.
 - `steps`: `Saga`, a list of Python functions.
-- `worker`: runs and recovers those functions.
+- `functions`: a step with its undo, and what `db=` must offer.
+- `worker`: begins runs, and finds those that are due.
+- `attempts`: continues one run under its lock.
+- `calls`: one call of a function, inside `around` and its time limits.
 - `unfinished`: the runs that a worker knows of.
 - `backoff`: the delay before a failed one runs again.
 - `refusals`: lets a barrier abort a step, whatever the step returns.

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.clock import now
+from raftcoord.commands.saga_hooks import calls_function, is_hook, is_hook_of, next_to_apply
 
 MIN_BACKOFF, MAX_BACKOFF = 1.0, 300.0
 """Default bounds of the delay in seconds, as for the leader's requests."""
@@ -93,6 +94,8 @@ class Backoff:
 
     def remaining_for(self, view: View, name: str) -> float:
         """Return the seconds until a step, or its undo after an abort, may run."""
+        if is_hook(name) and not is_hook_of(name, view["decision"]):
+            return 0.0  # it calls nothing, so only a worker of 0.7.0 can have failed in it
         delay = self._delay(view, name)
         due = delay.due
         if delay.unlocked_since is not None:
@@ -102,7 +105,7 @@ class Backoff:
     def may_run(self, view: View, name: str) -> bool:
         """Return whether a step or its undo may run now. Call it with the run's lock held."""
         delay = self._delay(view, name)
-        is_unknown = name not in self._steps and view["decision"] != "commit"  # that calls nothing
+        is_unknown = name not in self._steps and calls_function(name, view["decision"])
         if is_unknown and delay.unlocked_since is None and delay.due <= now():
             delay.unlocked_since = now()
         return not self.remaining_for(view, name)
@@ -149,8 +152,12 @@ def next_steps(view: View) -> list[str]:
     """Return the steps whose turn it is to run, or to apply the decision, in that order."""
     if view["decision"] is None:
         return [view["step"]] if "step" in view else []
-    pending = [name for name, one in reversed(view["participants"].items()) if not one["acked"]]
-    return pending[:1] if undoes_in_order(view) else pending
+    return next_to_apply(pending_in(view), view["decision"], in_order=undoes_in_order(view))
+
+
+def pending_in(view: View) -> list[str]:
+    """Return the participants that have not acknowledged the decision."""
+    return [name for name, one in view["participants"].items() if not one["acked"]]
 
 
 def undoes_in_order(view: View) -> bool:

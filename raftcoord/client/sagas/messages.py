@@ -3,6 +3,7 @@
 import hmac
 import math
 import time
+import uuid
 from collections.abc import Iterable
 from typing import Any, Final, Literal, Protocol, cast
 
@@ -45,6 +46,11 @@ class Message(msgspec.Struct, frozen=True):
             if the cluster is too old to send it, and in a `Saga`.
         expires_in: seconds that were left of the transaction's timeout when the request was made.
             None once there is a decision, or if the leader is too old to send it.
+        refused_by: in a `Saga`, the step that has refused, if any.
+        step_outcome: in the undo of a `Saga`'s step, what is known of that step. `"done"`: it has
+            succeeded. `"refused"`: its only attempt has refused, so there is nothing to undo.
+            `"unknown"`: it may have done its work, even if its last attempt has refused. Only the
+            process that has seen a refusal can be sure of it.
     """
 
     cluster: str
@@ -61,6 +67,32 @@ class Message(msgspec.Struct, frozen=True):
     dropped_results: list[str] = []
     identity: str | None = None
     expires_in: float | None = None
+    refused_by: str | None = None
+    step_outcome: Literal["done", "refused", "unknown"] | None = None
+
+    @property
+    def refusal(self) -> Any:
+        """The value with which the step `refused_by` has refused, or None."""
+        return None if self.refused_by is None else self.results.get(self.refused_by)
+
+    @property
+    def idempotency_key(self) -> str:
+        """A UUID for a call to another system, which each attempt of a step and of its undo shares.
+
+        Each step and hook of each run has another one. In a step with `db=` it raises Misused,
+        because that step's undo would not run after a lost response.
+        """
+        return self._key_for("do")
+
+    @property
+    def undo_key(self) -> str:
+        """A second UUID, for the undo's own call. A provider rejects one key for two requests."""
+        return self._key_for("undo")
+
+    def _key_for(self, request: str) -> str:
+        # The derivation is a stored format: a later version must find the work of this one.
+        run = self.uid or f"{self.cluster}/{self.transaction}"
+        return str(uuid.uuid5(uuid.NAMESPACE_URL, f"raftcoord:{run}/{request}/{self.participant}"))
 
 
 class SupportsItems(Protocol):

@@ -2,12 +2,9 @@
 
 import asyncio
 import functools
-import inspect
 import math
 import threading
-from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import suppress
 from typing import Any, Literal, overload
 
 from raftcoord import arguments
@@ -15,30 +12,54 @@ from raftcoord.client.aio.client import AsyncClient
 from raftcoord.client.aio.transactions import AsyncTrackedTransaction
 from raftcoord.client.options import TTL, Duration, TrackedOptions, parse_ttl
 from raftcoord.client.runtime import jitter
-from raftcoord.client.runtime.callables import check_callback, display_name, is_coroutine_function
-from raftcoord.client.sagas.adapters import AsyncAdapter, BlockingAdapter, StepFunction
-from raftcoord.client.sagas.backoff import Backoff
-from raftcoord.client.sagas.worker import Definition, NewRun, SagaStep, SagaWorker
+from raftcoord.client.runtime.callables import (
+    check_callback,
+    check_function,
+    display_name,
+    is_coroutine_function,
+)
+from raftcoord.client.sagas.adapters import AsyncAdapter, BlockingAdapter
+from raftcoord.client.sagas.attempts import Remembered
+from raftcoord.client.sagas.calls import Around, Definition
+from raftcoord.client.sagas.functions import (
+    F,
+    Function,
+    SagaStep,
+    StepDatabase,
+    check_signature,
+    inner,
+)
+from raftcoord.client.sagas.worker import NewRun, SagaWorker
 from raftcoord.client.sync.client import Client
 from raftcoord.client.sync.transactions import TrackedTransaction
 from raftcoord.client.transactions import SAGA_TIMEOUT
+from raftcoord.commands.saga_hooks import ON_ABORT, ON_COMMIT, is_hook, is_hook_of
 from raftcoord.errors import Malformed
 
 
 class Saga:
     """A list of functions that are all done or all undone, even if their process dies.
 
-    Each function takes a `Message` and may run more than once. A step returns its result, or raises
-    `StepRefused` to abort the saga; after any other exception it is retried.
+    Each function takes a `Message`. A step returns its result, or raises `StepRefused` to abort the
+    saga; after any other exception it is retried. Work that follows the decision goes into hooks.
 
     Example:
         order = Saga("order")
 
-        @order.step
-        def reserve(message): ...
+        @order.step(db=shop)  # runs once; undone only if it has committed
+        def reserve(message, db): ...
 
         @reserve.undo
-        def release(message): ...
+        def release(message, db): ...
+
+        @order.step  # may repeat; its undo always runs
+        def charge(message): ...
+
+        @charge.undo
+        def refund(message): ...
+
+        @order.on_commit(db=shop)
+        def ship(message, db): ...
 
         order.run(client, {"part": "bolt"}, key="42")
 
@@ -60,6 +81,9 @@ class Saga:
             interrupted, so it is only logged, and reported by the cluster's health. A thread that a
             cancelled coroutine has started runs on, and can overlap with the retry. Only that of
             Django's `sync_to_async` is awaited.
+        around: takes a `Message`, and returns a context manager for that call of a step, an undo or
+            a hook, as for tracing. It sees a failure, which is logged inside it, but cannot swallow
+            that. It does not see a refusal.
 
     A run keeps the options that it began with. Their defaults are in `StepOptions`.
     """
@@ -77,6 +101,7 @@ class Saga:
         undo: Literal["overtake", "in_order"] | None = None,
         prefix: str = "",
         attempt_timeout: Duration | None = None,
+        around: Around | None = None,
     ) -> None:
         self._name = arguments.name("name", name)
         if not name or "/" in name:  # the workers of "a" would also take the runs of "a/b"
@@ -95,42 +120,167 @@ class Saga:
             vote_attempts=vote_attempts,
             undo=undo,
         )
+        check_function("around", around, awaited=False, optional=True)
+        self._around = around
+        self._reports_exits = False
         self._steps: dict[str, SagaStep] = {}
-        self._left: OrderedDict[str, Backoff] = OrderedDict()
+        self._remembered = Remembered()
 
     @overload
     def step(
-        self, function: StepFunction, *, name: str | None = None, retired: bool = False
+        self,
+        function: Function,
+        *,
+        name: str | None = None,
+        retired: bool = False,
+        db: StepDatabase | None = None,
     ) -> SagaStep: ...
 
     @overload
     def step(
-        self, *, name: str | None = None, retired: bool = False
-    ) -> Callable[[StepFunction], SagaStep]: ...
+        self, *, name: str | None = None, retired: bool = False, db: StepDatabase | None = None
+    ) -> Callable[[Function], SagaStep]: ...
 
     def step(
         self,
-        function: StepFunction | None = None,
+        function: Function | None = None,
         *,
         name: str | None = None,
         retired: bool = False,
+        db: StepDatabase | None = None,
     ) -> Any:
         """Append a step. Use it as a decorator, with or without arguments.
+
+        A step with `db=` commits its work once, and is undone only if it has committed.
+        `StepRefused` rolls it back. It needs an undo, because a run can time out after any step.
+
+        A step without `db=` may repeat, and its undo always runs. Use that kind to call another
+        system, and send `message.idempotency_key` with the call.
 
         Args:
             function: takes a `Message`, and returns a JSON value of at most 16 KiB.
             name: the step's name in the cluster. Defaults to the function's name.
             retired: omit the step from new runs, but keep it for those that began with it.
+            db: a `sql.Database`. The function then takes a connection as its second argument,
+                which it may omit with Django. With `AsyncClient`, a plain one runs in a thread.
         """
         if function is None:
-            return functools.partial(self.step, name=name, retired=retired)
+            return functools.partial(self.step, name=name, retired=retired, db=db)
         check_callback("step", function, awaited=True)
         name = arguments.name("name", name or display_name(function))
+        if is_hook(name):
+            text = f"the name {name!r} is reserved for a hook"
+            raise Malformed(text, field="name", allowed="a name without that prefix")
+        return self._add(name, SagaStep(function, retired=retired, db=db))
+
+    @overload
+    def on_commit(
+        self,
+        function: F,
+        *,
+        name: str | None = None,
+        retired: bool = False,
+        db: StepDatabase | None = None,
+    ) -> F: ...
+
+    @overload
+    def on_commit(
+        self, *, name: str | None = None, retired: bool = False, db: StepDatabase | None = None
+    ) -> Callable[[F], F]: ...
+
+    def on_commit(
+        self,
+        function: Function | None = None,
+        *,
+        name: str | None = None,
+        retired: bool = False,
+        db: StepDatabase | None = None,
+    ) -> Any:
+        """Add a hook that runs after the commit. Use it as a decorator, with or without arguments.
+
+        A hook cannot abort its run, and is retried until it succeeds, whatever the run's `timeout`.
+        Each is retried by itself, so it must not depend on another hook. If it raises
+        `StepRefused`, it is not retried, and the run's `attempts` keep that error.
+
+        Args:
+            function, name, retired, db: as for `step`. The function's result is ignored.
+        """
+        add = functools.partial(self._add_hook, ON_COMMIT, name=name, retired=retired, db=db)
+        return add if function is None else add(function)
+
+    @overload
+    def on_abort(
+        self,
+        function: F,
+        *,
+        name: str | None = None,
+        retired: bool = False,
+        db: StepDatabase | None = None,
+    ) -> F: ...
+
+    @overload
+    def on_abort(
+        self, *, name: str | None = None, retired: bool = False, db: StepDatabase | None = None
+    ) -> Callable[[F], F]: ...
+
+    def on_abort(
+        self,
+        function: Function | None = None,
+        *,
+        name: str | None = None,
+        retired: bool = False,
+        db: StepDatabase | None = None,
+    ) -> Any:
+        """Add the hook that runs after an abort, once all undos have succeeded.
+
+        It also runs if the first step has refused, or no step has run. `message.refused_by`,
+        `message.refusal` and `message.reason` give the cause. It is retried like `on_commit`.
+        A saga has only one such hook, apart from retired ones.
+
+        Args:
+            function, name, retired, db: as for `step`. The function's result is ignored.
+        """
+        add = functools.partial(self._add_hook, ON_ABORT, name=name, retired=retired, db=db)
+        return add if function is None else add(function)
+
+    def _add_hook(
+        self, mark: str, function: F, *, name: str | None, retired: bool, db: StepDatabase | None
+    ) -> F:
+        check_callback("hook", function, awaited=True)
+        name = mark + arguments.name("name", name or display_name(function))
+        earlier = [each for each in self._active() if is_hook_of(each, "abort")]
+        if mark == ON_ABORT and earlier and not retired:
+            text = f"saga {self._name!r} already has the hook {earlier[0]!r}; do all the work there"
+            raise Malformed(text, field="on_abort", allowed="one hook")
+        self._add(name, SagaStep(function, retired=retired, db=db))
+        return function
+
+    def _add(self, name: str, step: SagaStep) -> SagaStep:
         if name in self._steps:
-            text = f"saga {self._name!r} already has a step {name!r}; pass another name="
+            kind = "hook" if is_hook(name) else "step"
+            text = f"saga {self._name!r} already has a {kind} {name!r}; pass another name="
             raise Malformed(text, field="name", allowed="different names")
-        self._steps[name] = SagaStep(function, retired=retired)
-        return self._steps[name]
+        self._steps[name] = step
+        return step
+
+    @overload
+    def get(self, client: Client, key: str) -> TrackedTransaction | None: ...
+
+    @overload
+    def get(
+        self, client: AsyncClient, key: str
+    ) -> Coroutine[Any, Any, AsyncTrackedTransaction | None]: ...
+
+    def get(self, client: Client | AsyncClient, key: str) -> Any:
+        """Return the run with this key. It is None while in the outbox, and after its `retention`.
+
+        Args:
+            client: with an `AsyncClient`, await the call.
+            key: the one that you passed to `start`, `run` or `sql.saga`, or that `sql.saga` has
+                returned.
+        """
+        worker = self._worker(client, calls_steps=False)
+        return worker.adapter.execute(worker.get(arguments.name("key", key)))
 
     @overload
     def start(
@@ -238,13 +388,14 @@ class Saga:
     ) -> Any:
         """Finish the runs that other calls have left, until stopped or the client is closed.
 
-        Django's connections are closed after each run, as after a request.
+        Django's connections are closed after each run, as after a request. If Django has a SQLite
+        database in memory, `once=True` with a `Client` executes one run at a time.
 
         Args:
             client: with an `AsyncClient`, await the call.
             concurrency: runs to continue at the same time, each in its own thread or task.
             once: attempt each unfinished run once, even if its retry is not due, and return.
-            stop: once it is set, no further step or undo starts, and the call returns when the
+            stop: once it is set, no further function starts, and the call returns when the
                 running ones have ended. Other workers continue their runs. A cancellation instead
                 interrupts the running coroutines, but waits for their calls in Django's threads.
         """
@@ -264,26 +415,46 @@ class Saga:
     def _new_run(self, data: dict[str, Any] | None, key: str | None) -> NewRun:
         self._require_steps()
         key = jitter.token_hex(16) if key is None else arguments.name("key", key)
-        urls = dict.fromkeys(name for name, step in self._steps.items() if not step._retired)
+        urls = dict.fromkeys(self._participants())
         options: TrackedOptions = {**self._options, "meta": data, "key": self._prefix + key}
         return NewRun(urls, self._timeout, options)
 
-    def _functions(self) -> Iterator[tuple[str, StepFunction]]:
-        for step in self._steps.values():
-            yield "step", step._do
-            yield "undo", step._undo
+    def _active(self) -> list[str]:
+        return [name for name, step in self._steps.items() if not step._retired]
+
+    def _participants(self) -> list[str]:
+        """Return the participants of a new run, in the order that `saga_hooks` requires."""
+        names = self._active()
+        steps = [name for name in names if not is_hook(name)]
+        first = [name for name in names if is_hook_of(name, "abort")]
+        last = [name for name in names if is_hook_of(name, "commit")]
+        return [*first, *steps, *last] if steps else []
+
+    def _functions(self) -> Iterator[tuple[str, SagaStep, Function]]:
+        """Yield the kind of each of the program's functions, its step, and the function."""
+        for name, step in self._steps.items():
+            yield "hook" if is_hook(name) else "step", step, step._do
+            if step._has_undo():
+                yield "undo", step, step._undo
 
     def _require_steps(self) -> None:
-        if not self._steps:
+        if all(map(is_hook, self._steps)):
             text = f"saga {self._name!r} has no steps; import the module that defines them"
             raise Malformed(text, field="steps", allowed="1 or more")
+        for name, step in self._steps.items():
+            if step._db is not None and not step._has_undo() and not is_hook(name):
+                text = (
+                    f"step {name} has db= and no undo, but a run can abort after any step, even the"
+                    " last: add an undo, or make the function an on_commit hook"
+                )
+                raise Malformed(text, field="undo", allowed="an undo for each step with db=")
 
     def _check(self, *, awaited: bool) -> None:
         """Raise Malformed unless a client of this kind can call all functions."""
         self._require_steps()
-        for option, function in self._functions():
+        for option, _, function in self._functions():
             check_callback(option, function, awaited=awaited)
-            _check_signature(option, function)
+            check_signature(option, function)
 
     def _worker(self, client: object, *, calls_steps: bool = True) -> SagaWorker:
         if not isinstance(client, Client | AsyncClient):
@@ -291,8 +462,15 @@ class Saga:
             raise arguments.WrongType(text, field="client", allowed="Client, AsyncClient")
         self._check(awaited=isinstance(client, AsyncClient) or not calls_steps)
         adapter = BlockingAdapter(client) if isinstance(client, Client) else AsyncAdapter(client)
-        definition = Definition(self._prefix, self._steps, self._ttl, self._attempt_timeout)
-        return SagaWorker(adapter, definition, self._left)
+        definition = Definition(
+            self._prefix,
+            self._steps,
+            ttl=self._ttl,
+            attempt_timeout=self._attempt_timeout,
+            around=self._around,
+            reports_exits=self._reports_exits,
+        )
+        return SagaWorker(adapter, definition, self._remembered)
 
 
 def new_run(saga: Saga, data: dict[str, Any] | None, key: str | None) -> NewRun:
@@ -303,14 +481,25 @@ def new_run(saga: Saga, data: dict[str, Any] | None, key: str | None) -> NewRun:
 def needs_async_client(saga: Saga) -> bool:
     """Return whether a saga has a coroutine function. Raises Malformed if it cannot run."""
     saga._check(awaited=True)
-    return any(is_coroutine_function(function) for _, function in saga._functions())
+    return any(is_coroutine_function(function) for *_, function in saga._functions())
 
 
-def _check_signature(option: str, function: StepFunction) -> None:
-    """Reject a function that cannot be called, which would otherwise be retried for hours."""
-    try:
-        with suppress(ValueError):  # some built-in functions have no signature
-            inspect.signature(function, follow_wrapped=False).bind(None)
-    except TypeError as error:
-        text = f"{option} {display_name(function)} must take one argument, the message: {error}"
-        raise arguments.WrongType(text, field=option, allowed="function(message)") from None
+def blocking_functions(saga: Saga) -> list[str]:
+    """Return the names of a saga's functions that would block an event loop."""
+    functions = [inner(function) for _, step, function in saga._functions() if step._db is None]
+    names = [display_name(each) for each in functions if not is_coroutine_function(each)]
+    return list(dict.fromkeys(names))
+
+
+def databases_of(saga: Saga) -> list[StepDatabase]:
+    """Return the databases of a saga's functions."""
+    databases = [step._db for step in saga._steps.values() if step._db is not None]
+    return list(dict.fromkeys(databases))
+
+
+def report_exits(saga: Saga) -> None:
+    """Record `sys.exit` in a saga's function as a failed attempt, before it ends the worker.
+
+    In other programs, a signal's handler may have raised it in the middle of a healthy step.
+    """
+    saga._reports_exits = True

@@ -7,15 +7,16 @@
 Each database prepares its part, the cluster decides, and each database commits or rolls back. If a
 client dies in between, `recover` finishes the prepared parts.
 
-`participant` and `step` apply the requests of a saga exactly once, in a web service and in a
-`Saga`. `send` and `saga` tie a message or a saga to a local commit. `fence` rejects the
+`Database`, `participant` and `step` apply the requests of a saga exactly once, in a `Saga` and in a
+web service. `send` and `saga` tie a message or a saga to a local commit. `fence` rejects the
 transactions of a former lock holder.
 
 This package has the course of each function, and no SQL of any one database. The packages
 `postgres`, `mysql` and `sqlite` beside it supply the operations.
 
-- `transactions`, `participants`, `steps`, `outbox`, `backlog`, `fences`, `recovery`, `tables`: the
-  public functions.
+- `transactions`, `database`, `participants`, `steps`, `outbox`, `backlog`, `fences`, `recovery`,
+  `tables`: the public functions.
+- `sources`: the engines, pools and functions from which a `Database` takes its connections.
 - `two_phase`: the course of a transaction.
 - `databases`: chooses the database and the driver by the connection.
 - `operations`: what a database must supply.
@@ -29,6 +30,7 @@ This package has the course of each function, and no SQL of any one database. Th
 """
 
 from raftcoord.contrib.sql.backlog import Backlog, backlog
+from raftcoord.contrib.sql.database import Database
 from raftcoord.contrib.sql.fences import async_fence, fence
 from raftcoord.contrib.sql.operations.parts import Damaged
 from raftcoord.contrib.sql.outbox import async_saga, async_send, saga, send
@@ -43,6 +45,7 @@ __all__ = [
     "Backlog",
     "Begun",
     "Damaged",
+    "Database",
     "Part",
     "Participant",
     "Step",

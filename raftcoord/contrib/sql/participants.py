@@ -4,20 +4,20 @@ import asyncio
 import inspect
 import json
 import math
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager, contextmanager, nullcontext
+from collections.abc import Callable, Iterable
+from contextlib import nullcontext
 from importlib import import_module
 from typing import Any
 
 from raftcoord import arguments
-from raftcoord.client import InvalidMessage, Message, Misused, StepRefused, receive
+from raftcoord.client import InvalidMessage, Message, Misused, receive
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.callables import check_callback, display_name
-from raftcoord.client.sagas.adapters import resolve
 from raftcoord.client.sagas.messages import accepted_identities, signing_keys
-from raftcoord.contrib.sql.orms.wrappers import is_django, kind_of
+from raftcoord.contrib.sql.orms.wrappers import is_django
 from raftcoord.contrib.sql.responses import StepResponse
-from raftcoord.contrib.sql.steps import Step, async_step, step
+from raftcoord.contrib.sql.sources import async_connected, wrong_kind
+from raftcoord.contrib.sql.steps import Step, async_step, refusing, step
 
 Work = Callable[[Any, Step], Any]
 View = Callable[..., Any]
@@ -160,9 +160,9 @@ class Participant:
         opening = self._connect()
         is_async = hasattr(opening, "__aenter__") or inspect.isawaitable(opening)
         if is_async and not hasattr(opening, "__enter__"):
-            raise _wrong_kind(opening, "an asynchronous", needed="async def")
+            raise wrong_kind(opening, "an asynchronous", needed="async def")
         with opening as connection, step(connection, message) as current:
-            with _refusing(current):
+            with refusing(current):
                 self._check_returned(self._work(connection, current))
         return current.response
 
@@ -174,10 +174,10 @@ class Participant:
         if isinstance(message, StepResponse):
             return message
         async with (
-            _opened(self._connect()) as connection,
+            async_connected(self._connect()) as connection,
             async_step(connection, message) as current,
         ):
-            with _refusing(current):
+            with refusing(current):
                 self._check_returned(await self._work(connection, current))
         return current.response
 
@@ -198,38 +198,3 @@ class Participant:
                 " set step.result, or call step.refuse()"
             )
             raise Misused(text, reason="step")
-
-
-@asynccontextmanager
-async def _opened(opening: Any) -> AsyncIterator[Any]:
-    """Yield the connection from a context manager, or from a driver's `connect` coroutine."""
-    if not hasattr(opening, "__aenter__"):
-        opening = await resolve(opening)
-    if hasattr(opening, "__aenter__"):
-        async with opening as connection:
-            yield connection
-        return
-    if hasattr(opening, "__enter__"):
-        raise _wrong_kind(opening, "a blocking", needed="def")
-    try:  # an asyncpg connection is no context manager
-        yield opening
-    finally:
-        await opening.close()
-
-
-def _wrong_kind(opening: object, kind: str, *, needed: str) -> arguments.WrongType:
-    """Return the error for a connection that does not suit the participant's function."""
-    text = (
-        f"connect opens {kind} connection ({kind_of(opening)}): define the participant's function"
-        f" with `{needed}`"
-    )
-    return arguments.WrongType(text, field="connect", allowed="the function's kind of connection")
-
-
-@contextmanager
-def _refusing(current: Step) -> Iterator[None]:
-    """Treat `StepRefused` as `Step.refuse`, as the steps of a `Saga` do."""
-    try:
-        yield
-    except StepRefused as refusal:
-        current.refuse(refusal.result)

@@ -13,9 +13,10 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, Final, NoReturn
 
 from raftcoord import arguments
-from raftcoord.client import Message, Misused
+from raftcoord.client import Message, Misused, StepRefused
 from raftcoord.client.json_values import warn_of_result
 from raftcoord.client.sagas import refusals
+from raftcoord.commands.saga_hooks import is_hook
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import entered, scope
 from raftcoord.contrib.sql.operations.driver import Barrier, Discard, Driver
@@ -64,6 +65,10 @@ class Step:
         self._request = "undo" if message.decision == "abort" else "do"
         if message.decision == "commit" and message.ask is not None:
             self._request = "confirm"
+        self._may_refuse = message.decision is None or is_hook(message.participant)
+        if self._may_refuse:  # a hook follows a decision, but does new work
+            self._request = "do"
+        self._is_undo_of_nothing = (self._request, state) == ("undo", "new")
         name = f"step {message.participant} of transaction {message.transaction}"
         if unfinished > 1:
             text = f"SQL in an earlier block of {name} committed: check its work, then set"
@@ -95,7 +100,7 @@ class Step:
 
         Raises Misused for an undo, a confirmation or a reliable message, and after the block.
         """
-        if self.message.decision is not None:
+        if not self._may_refuse:
             text = "an undo, a confirmation or a reliable message cannot be refused"
             raise Misused(f"{text}: raise an exception to have it retried", reason="step")
         if self.do:
@@ -139,6 +144,15 @@ class Step:
         return self._state, self._stored
 
 
+@contextmanager
+def refusing(current: Step) -> Iterator[None]:
+    """Treat `StepRefused` as `Step.refuse`."""
+    try:
+        yield
+    except StepRefused as refusal:
+        current.refuse(refusal.result)
+
+
 def _identify(message: object) -> Barrier:
     """Return the barrier row of a request."""
     if not isinstance(message, Message):
@@ -166,9 +180,14 @@ def step(connection: Any, message: Message) -> Iterator[Step]:
     Not every driver can prevent that. If a block calls `rollback()` and then `commit()` on a
     psycopg2 or MySQL connection without an ORM, every retry repeats the work.
 
-    Use this block in the steps of a `Saga`, which return `step.result` if later steps need it. For
-    a web service, prefer `participant`. A web handler that uses this block instead must return
-    `step.response`, or the leader takes a refusal for a success.
+    The flags describe only the work in this database. If the block also calls another system, such
+    as a payment provider, undo that outside effect whatever `step.undo` says: after a lost response
+    the block has rolled back, so `step.undo` is false although the provider has charged.
+
+    In a `Saga`, prefer `db=`, which opens this block for you; see `Saga.step`. A step that opens it
+    itself returns `step.result` if later steps need it. For a web service, prefer `participant`. A
+    web handler that uses this block instead must return `step.response`, or the leader takes a
+    refusal for a success.
 
     Example:
         with sql.step(db, message) as step:

@@ -332,6 +332,7 @@ class Gateway:
                 self.acquires.event(event.data.requests, event.data.error, applied, number)
             elif kind == "transaction.begun":
                 self.ages.record(event.key)
+                self.saga_runs.begun(int(event.key))
             elif kind == "transaction.decided":
                 self.ages.record(event.key)
                 self.decisions.decided(event.key)

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from raftcoord.commands.saga_hooks import next_to_apply
 from raftcoord.machine.events import Event
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.machine import PRIORITY_GRACE, Machine
@@ -46,6 +47,7 @@ class _Times:
         due: when it had become due for its current holder.
         deaths: holders that have lost its lock without a release, since a function last ended.
         first_death: the first of those.
+        holders: the grants of its lock so far; None if this node has not applied all its entries.
     """
 
     changed: int
@@ -53,6 +55,7 @@ class _Times:
     due: int
     deaths: int = 0
     first_death: int = 0
+    holders: int | None = None
 
 
 class Execution(NamedTuple):
@@ -84,6 +87,13 @@ class SagaRuns:
         self._complete_since = machine.clock
 
     # Notifications.
+
+    def begun(self, number: int) -> None:
+        """Note the begin of a transaction in the last entry."""
+        record = self._machine.transactions.table.get(number)
+        if record is not None and self.prefixes(number, record):
+            times = self._times[number] = self._times_of(number)
+            times.holders = 0
 
     def note(self, event: Event) -> None:
         """Note one of the `TRANSACTION_CHANGES`, or a grant or release, of the last entry."""
@@ -122,6 +132,8 @@ class SagaRuns:
                     times.first_death = now
                 times.deaths += 1
             return
+        if times.holders is not None:
+            times.holders += 1
         times.due = min(self.due(number, record)[0], now)
         if now - times.due >= WAITED and self.grant(number, [prefix]) is not None:
             self._served.pop(prefix, None)
@@ -157,6 +169,11 @@ class SagaRuns:
             if found is not None and found[1].meta != FORGETTING:
                 return found[1]
         return None
+
+    def holders(self, number: int) -> int | None:
+        """Return how often an unfinished run has been locked, if this node knows that."""
+        times = self._times.get(number)
+        return None if times is None else times.holders
 
     def served(self, prefix: str) -> int | None:
         """Return when a worker of a saga last took a run that had waited, or None."""
@@ -204,9 +221,9 @@ class SagaRuns:
         """Return the next step of an undecided run, or the next participants of a decided one."""
         if record.decision is None:
             return record.missing()[:1]
-        pending = [one.name for one in reversed(record.participants) if not one.acked]
+        pending = [one.name for one in record.participants if not one.acked]
         options = self._machine.transactions.progress.options.get(number) or DEFAULTS
-        return pending[:1] if options.undo == "in_order" else pending
+        return next_to_apply(pending, record.decision, in_order=options.undo == "in_order")
 
     def _backoff(self, number: int, record: Transaction, name: str) -> tuple[int, int]:
         """Return the last failure of a step or its undo, and the end of its backoff; or zeros."""

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftcoord.client import Client, Forbidden, Message, Saga, StepRefused, TrackedTransaction
-from raftcoord.client.sagas import adapters, backoff, unfinished, worker
+from raftcoord.client.sagas import adapters, attempts, backoff, unfinished, worker
 from raftcoord.commands import COUNTED_FAILURES
 from tests.client.harness import InspectedCluster
 
@@ -317,7 +317,7 @@ def test_a_step_that_no_process_has_fails_once_it_has_been_unlocked_for_a_while(
 def test_a_saga_remembers_a_bounded_number_of_runs(
     client: Client, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(worker, "MAX_LEFT", 2)
+    monkeypatch.setattr(attempts, "MAX_LEFT", 2)
     outage, clock.moves_cluster = Outage(clock, 3), False
     saga = outage.process()
     for key in "abc":

@@ -8,7 +8,7 @@ import pytest
 
 from raftcoord.client import AsyncClient, Malformed, Saga, StepRefused
 from raftcoord.client.extensions import request
-from raftcoord.client.sagas import unfinished, worker
+from raftcoord.client.sagas import attempts, unfinished, worker
 from raftcoord.errors import TransactionExists
 from raftcoord.testing.plugin import raftcoord_client, raftcoord_cluster
 from tests.client.sagas.helpers import Order
@@ -143,7 +143,7 @@ def test_the_attempt_timeout_only_reports_a_plain_function(raftcoord_client, cap
 def test_a_function_that_ends_after_its_run_was_forgotten_logs_an_error(
     raftcoord_client, caplog, monkeypatch, hanging, subject
 ):
-    monkeypatch.setattr(worker, "SLOW_UNDO", 0)
+    monkeypatch.setattr(attempts, "SLOW_UNDO", 0)
     hangs = threading.Event()
     returns = threading.Event()
 

@@ -82,7 +82,10 @@ async def _read(
         context.auth.check(context.gateway, request, request.route)
         if context.machine.founding.skipped_transaction(number):
             raise errors.unknown(number)
-        return view_of(context, request.caller, context.machine.transactions.get(number))
+        view = view_of(context, request.caller, context.machine.transactions.get(number))
+        if view["decision"] is None and (holders := context.gateway.saga_runs.holders(number)):
+            view["holders"] = holders
+        return view
 
     try:
         return await read(context, params, query, priority=priority)

@@ -21,6 +21,7 @@ from raftcoord.commands import (
     Vote,
     VoteTransaction,
 )
+from raftcoord.commands.saga_hooks import is_hook, is_hook_of
 from raftcoord.errors import (
     Forgotten,
     Malformed,
@@ -76,7 +77,7 @@ class _Ack(Fields):
     Attributes:
         participant: the name of the participant that has applied the decision.
         decision: the decision that it has applied. If that is the wrong one, the error is
-            `transaction-decided`. Default: not checked.
+            `transaction-decided`. Default: not checked. A `Saga`'s `on_commit` hook needs it.
     """
 
     participant: fields.Name
@@ -168,13 +169,24 @@ def forget(context: AppContext, request: Request, body: Fields) -> ForgetTransac
 
 def acknowledge(context: AppContext, request: Request, body: _Ack) -> AcknowledgeTransaction:
     """Acknowledge that a participant has applied the decision."""
+    # A worker of 0.7.0 acknowledges a commit for every participant, and sends no decision.
+    if body.decision is None and is_hook_of(body.participant, "commit"):
+        raise _needs_newer_worker(body.participant)
     return AcknowledgeTransaction(transaction_id(request), body.participant, body.decision)
 
 
 def report_failure(context: AppContext, request: Request, body: _Failure) -> ReportFailure:
     """Record that a participant without a callback has failed to vote or to apply the decision."""
+    # A hook's vote needs no code, and its failure must not use up the run's `vote_attempts`.
+    if body.decision is None and is_hook(body.participant):
+        raise _needs_newer_worker(body.participant)
     report = AttemptReport(text=body.error[: TransactionBounds.CALLBACK_ERROR])
     return ReportFailure(transaction_id(request), body.participant, report, body.decision)
+
+
+def _needs_newer_worker(hook: str) -> Malformed:
+    text = f"{hook} is a hook of a Saga, which this request would skip: upgrade the worker to 0.8.0"
+    return Malformed(text, field="decision", allowed="for a hook: commit, abort")
 
 
 def respond(

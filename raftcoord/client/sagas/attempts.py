@@ -1,0 +1,380 @@
+"""One process's attempts to continue the runs of a saga, each under its lock.
+
+A saga is an `in_order` transaction without URLs. The holder of its lock reads the transaction,
+calls the next function, and then votes or acknowledges. All progress is in the cluster, so a crash
+at any point repeats at most one call. The lock is released between attempts: a saga that waits for
+a retry occupies no worker.
+
+The cluster rejects a vote that follows an abort. The worker keeps the result of such a step in
+memory, and passes it to the step's undo.
+"""
+
+import json
+import logging
+import traceback
+from collections import OrderedDict
+from collections.abc import Callable, Container
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import takewhile
+from typing import Any, Final, Literal
+
+from raftcoord.client.aio.transactions import AsyncTrackedTransaction
+from raftcoord.client.locks.grants import BaseGrant
+from raftcoord.client.options import LockOptions
+from raftcoord.client.runtime.clock import now
+from raftcoord.client.sagas import calls, refusals
+from raftcoord.client.sagas.adapters import (
+    resolve,
+)
+from raftcoord.client.sagas.backoff import (
+    Backoff,
+    pending_in,
+    undoes_in_order,
+)
+from raftcoord.client.sagas.calls import Adapter, Definition, subject_of
+from raftcoord.client.sagas.functions import StepRefused
+from raftcoord.client.sagas.messages import Message
+from raftcoord.client.sync.transactions import TrackedTransaction
+from raftcoord.client.transactions import (
+    DROPPED,
+    Vote,
+    has_reached,
+    result_fields,
+)
+from raftcoord.commands.saga_hooks import calls_function, is_hook, is_hook_of
+from raftcoord.errors import (
+    Forgotten,
+    LimitReached,
+    Malformed,
+    RaftcoordError,
+    TransactionDecided,
+    VoteConflict,
+)
+
+SLOW_UNDO: Final = 1.0
+"""Seconds after which an undo may have been forgotten meanwhile. Checking that costs a request."""
+MAX_LEFT: Final = 1_024
+"""Runs whose backoff a `Saga` keeps after `run` has returned. For older ones, a repeated call knows
+only the recorded attempts. It keeps as many refusals."""
+MAX_ERROR: Final = 200
+"""Characters of an exception that the cluster keeps."""
+Tracked = TrackedTransaction | AsyncTrackedTransaction
+_FORGOTTEN: Final = (
+    "%s of %s has ended after an operator forgot its run: check whether its work has taken effect,"
+    " and whether the repair by hand has allowed for that"
+)
+_log = logging.getLogger("raftcoord.sagas")
+
+
+class _RunForgotten(Exception):
+    """Raised when an operator has forgotten the run, and so finishes it by hand."""
+
+
+@dataclass(frozen=True, slots=True)
+class Remembered:
+    """What a `Saga` keeps of its unfinished runs between calls, by their `uid`.
+
+    Attributes:
+        backoffs: those of the runs that `run` has left.
+        refusals: the step of each run whose only attempt has refused, until its undo has run.
+    """
+
+    backoffs: OrderedDict[str, Backoff] = field(default_factory=OrderedDict)
+    refusals: OrderedDict[str, str] = field(default_factory=OrderedDict)
+
+
+class Attempts:
+    """The attempts of one call of `Saga.run` or `Saga.work`.
+
+    Attributes:
+        stop: once it is set, no further function starts.
+    """
+
+    def __init__(self, adapter: Adapter, definition: Definition, remembered: Remembered) -> None:
+        self.stop = adapter.new_event()
+        self._adapter = adapter
+        self._definition = definition
+        self._sure_refusals = remembered.refusals
+        self._late_results: dict[tuple[int, str], Any] = {}
+
+    def keep_only(self, numbers: Container[int]) -> None:
+        """Drop the late results of all other runs, which are finished."""
+        for number, name in self._late_results.copy():  # the jobs' threads change the original
+            if number not in numbers:
+                del self._late_results[number, name]
+
+    async def attempt(self, saga: Tracked, backoff: Backoff) -> bool:
+        """Continue a saga until it is finished or must wait. Return False if its lock is held."""
+        options = LockOptions(ttl=self._definition.ttl)
+        if (limit := self._definition.attempt_timeout) is not None:
+            options["meta"] = {"attempt_timeout": limit}  # health reports a call that exceeds it
+        lock = self._adapter.client.lock(f"{self._definition.prefix}{saga.id}", **options)
+        grant = await resolve(lock.try_lock())
+        if grant is None:
+            backoff.found_locked()
+            return False
+        try:
+            await resolve(saga.wait(0))  # the previous holder may have made progress, or failed
+            await self._decide(saga, grant, backoff)
+            if saga.decision is not None and not has_reached(saga._view, "finished"):
+                with suppress(_RunForgotten):
+                    await self._finish(saga, grant, backoff)
+            backoff.update(saga._view)
+        finally:
+            with suppress(RaftcoordError):  # the client repeats the release in the background
+                await resolve(grant.release())
+        return True
+
+    async def _decide(self, saga: Tracked, grant: BaseGrant, backoff: Backoff) -> None:
+        """Run the steps until the run is decided, or must wait."""
+        # An earlier holder may have died in the current step, which leaves no record.
+        is_first = saga._view.get("holders") == 1
+        while saga.decision is None and grant.remaining():
+            name = saga._view["step"]
+            if is_hook(name):
+                await self._vote_for_hooks(saga)
+            elif (
+                self.stop.is_set()
+                or not backoff.may_run(saga._view, name)
+                or not await self._do(saga, grant, backoff, is_first=is_first)
+            ):
+                return
+            is_first = True
+
+    async def _vote_for_hooks(self, saga: Tracked) -> None:
+        """Vote for the hooks that are next. That needs no code, so any worker can do it."""
+        missing = [name for name, one in saga._view["participants"].items() if not one["vote"]]
+        votes = dict.fromkeys(takewhile(is_hook, missing), "commit")
+        try:
+            await self._adapter.request(saga._change("votes", {"votes": votes}))
+        except TransactionDecided:
+            await resolve(saga.wait(0))
+
+    async def _do(
+        self, saga: Tracked, grant: BaseGrant, backoff: Backoff, *, is_first: bool
+    ) -> bool:
+        """Run the current step and vote. Return False if it must be retried.
+
+        Args:
+            is_first: whether no earlier attempt of the step can have begun.
+        """
+        name = saga._view["step"]
+        message = self._message(saga, name)
+
+        def log_failure() -> None:
+            then = "aborting, because it had refused" if refused else "retrying"
+            _log.exception("step %s of %s failed; %s", name, message.key, then)
+
+        vote: Vote | None
+        with refusals.collect(message) as refused:
+            try:
+                vote, result = _vote_of(await self._call(saga, message, backoff, log_failure))
+            except StepRefused as refusal:
+                vote, result = "abort", refusal.result
+            except Exception as error:  # noqa: BLE001  # raised by user code
+                vote = result = None
+                if not refused:
+                    await self._report(saga, name, error, backoff)
+        if vote == "abort" and is_first and grant.remaining():
+            put_bounded(self._sure_refusals, saga._view["uid"], name)
+        if refused and vote != "abort":
+            vote, result = "abort", refused[0]
+        if vote == "commit" and result is not None:
+            self._late_results[saga.id, name] = result  # before the vote, which may raise
+        try:
+            if vote is not None and await self._vote(saga, name, vote, result):
+                self._late_results.pop((saga.id, name), None)
+            else:
+                await resolve(saga.wait(0))
+        except Forgotten:
+            _log.error(_FORGOTTEN, f"step {name}", message.key)
+            raise
+        if _is_forgotten(saga, name):
+            _log.error(_FORGOTTEN, f"step {name}", message.key)
+        is_undone = saga._view["participants"].get(name, {}).get("acked")
+        if (
+            saga.decision == "abort"
+            and saga._view["participants"]
+            and (is_undone or not grant.remaining())
+        ):
+            # The lock was lost, so another worker's undo may have preceded this step's effect.
+            await self._follow_decision(saga, name, backoff)
+        return vote is not None
+
+    async def _vote(self, saga: Tracked, name: str, vote: Vote, result: Any) -> bool:
+        """Record a vote. Return False if a decision or another worker's vote came first."""
+        try:
+            await resolve(saga.vote(name, vote=vote, result=result))
+        except (TransactionDecided, VoteConflict):
+            return False
+        except (Malformed, LimitReached) as error:
+            if result is None:
+                raise
+            if result is DROPPED:  # an older node cannot record the loss
+                return await self._vote(saga, name, vote, None)
+            # The step has had its effect, and repeating it would give the same result.
+            _log.warning("dropped the result of step %s of %s: %s", name, saga._view["key"], error)
+            return await self._vote(saga, name, vote, DROPPED)
+        return True
+
+    async def _report(
+        self, saga: Tracked, name: str, error: BaseException, backoff: Backoff
+    ) -> None:
+        """Delay a failed step or undo, and record it in the cluster if that is possible now."""
+        backoff.failed(saga._view, name)
+        with suppress(RaftcoordError):  # an older cluster lacks the route
+            await self._record_failure(saga, name, _summary(error))
+
+    async def _record_failure(self, saga: Tracked, name: str, text: str) -> None:
+        body = {"participant": name, "error": text, "decision": saga.decision}
+        target = f"/v1/transactions/{saga.id}/failures"
+        await self._adapter.request(self._adapter.connection.request("POST", target, body))
+
+    async def _finish(self, saga: Tracked, grant: BaseGrant, backoff: Backoff) -> None:
+        """Acknowledge the decision for each step, after its undo, and then run the hooks."""
+        pending = pending_in(saga._view)
+        hooks = [name for name in pending if is_hook_of(name, saga.decision)]
+        left = {name for name in pending if name not in hooks}
+        # A result that only this process has must reach its undo, even if the worker is stopping.
+        late = {name for name in pending if (saga.id, name) in self._late_results}
+        for name in [name for name in reversed(pending) if name in left]:
+            if saga.decision != "commit" and self.stop.is_set() and not late:
+                break
+            late.discard(name)
+            if await self._apply(saga, grant, backoff, name):
+                left.remove(name)
+            elif undoes_in_order(saga._view):
+                break
+        for name in hooks:
+            if not left and not self.stop.is_set():
+                await self._apply(saga, grant, backoff, name)
+        if not saga.finished:
+            await resolve(saga.wait(0))
+
+    async def _apply(self, saga: Tracked, grant: BaseGrant, backoff: Backoff, name: str) -> bool:
+        """Apply the decision for one participant if that is due. Return whether it is done."""
+        if not (grant.remaining() and backoff.may_run(saga._view, name)):
+            return False
+        is_applied = True
+        if calls_function(name, saga.decision):
+            began = now()
+            is_applied = await self._follow_decision(saga, name, backoff)
+            if now() - began > SLOW_UNDO:
+                await resolve(saga.wait(0))
+                if _is_forgotten(saga, name):
+                    _log.error(_FORGOTTEN, subject_of(name, saga.decision), saga._view["key"])
+                    raise _RunForgotten
+        if is_applied:
+            await resolve(saga.acknowledge(name))
+            if self._sure_refusals.get(saga._view["uid"]) == name:
+                self._sure_refusals.pop(saga._view["uid"], None)
+        return is_applied
+
+    async def _follow_decision(self, saga: Tracked, name: str, backoff: Backoff) -> bool:
+        """Call a step's undo, or a hook. Return False if it must be retried."""
+        message = self._message(saga, name)
+        subject = subject_of(name, saga.decision)
+        log_failure = partial(_log.exception, "%s of %s failed", subject, message.key)
+        try:
+            await self._call(saga, message, backoff, log_failure)
+        except Exception as error:  # noqa: BLE001  # raised by user code
+            if not (isinstance(error, StepRefused) and is_hook(name)):
+                await self._report(saga, name, error, backoff)
+                return False
+            _log.warning("%s of %s has refused: %r", subject, message.key, error.result)
+            await self._record_failure(saga, name, _summary(error))  # it must precede the ack
+        return True
+
+    async def _call(
+        self, saga: Tracked, message: Message, backoff: Backoff, log_failure: Callable[[], None]
+    ) -> Any:
+        try:
+            return await calls.call(self._adapter, self._definition, message, log_failure)
+        except SystemExit as error:
+            if self._definition.reports_exits:
+                await self._report(saga, message.participant, error, backoff)
+            raise
+
+    def _outcome(self, saga: Tracked, name: str) -> Literal["done", "refused", "unknown"] | None:
+        """Return the `step_outcome` for a participant's function."""
+        if saga.decision != "abort" or is_hook(name):
+            return None
+        if saga._view["participants"][name]["vote"] == "commit":
+            return "done"
+        if (saga.id, name) in self._late_results:
+            return "done"
+        is_refused = saga._view["participants"][name]["vote"] == "abort"
+        is_sure = self._sure_refusals.get(saga._view["uid"]) == name
+        return "refused" if is_refused and is_sure else "unknown"
+
+    def _message(self, saga: Tracked, name: str) -> Message:
+        view, results, dropped = saga._view, saga.results, saga.dropped_results
+        part, late = view["participants"][name], self._late_results.get((saga.id, name))
+        # Another worker's vote has its own result, which applies until that work is undone.
+        if late is not None and saga.decision and (part["vote"] is None or part["acked"]):
+            if (stored := _as_stored(late)) is not DROPPED:
+                results[name] = stored
+            elif name not in (*results, *dropped):
+                dropped.append(name)
+        return Message(
+            self._adapter.connection.cluster or "",
+            saga.id,
+            name,
+            vote=part["vote"],
+            # Copied, so that a step sees the same values with and without a crash before it.
+            meta=deepcopy(view.get("meta", {})),
+            results=deepcopy(results),
+            dropped_results=dropped,
+            refused_by=saga.refused_by,
+            step_outcome=self._outcome(saga, name),
+            expires_in=None if saga.decision else view["expires_in"],
+            **{each: view.get(each) for each in ("decision", "reason", "key", "ask", "uid")},
+        )
+
+
+def put_bounded(table: OrderedDict[str, Any], uid: str, value: object) -> None:
+    table[uid] = value
+    if len(table) > MAX_LEFT:
+        table.popitem(last=False)
+
+
+def _is_forgotten(saga: Tracked, name: str) -> bool:
+    """Return whether the cluster has stopped waiting for a step that has not acknowledged."""
+    part = saga._view["participants"].get(name)
+    return part is None or (not part["acked"] and has_reached(saga._view, "finished"))
+
+
+def _summary(error: BaseException) -> str:
+    """Return an exception in `MAX_ERROR` characters. Its notes, which name remedies, keep half."""
+    described = traceback.TracebackException(type(error), error, None, lookup_lines=False)
+    whole = "".join(described.format_exception_only())
+    described.__notes__ = None
+    message = "".join(described.format_exception_only())
+    notes = whole.removeprefix(message).strip()
+    room = MAX_ERROR - min(len(notes) + 1, MAX_ERROR // 2) if notes else MAX_ERROR
+    text = f"{message[:room].strip()}\n{notes}".strip()
+    return text[:MAX_ERROR].encode(errors="backslashreplace").decode()
+
+
+def _as_stored(result: Any) -> Any:
+    """Return a result as the cluster would return it, or `DROPPED`."""
+    try:
+        return result_fields(result).get("result", DROPPED)
+    except Malformed:
+        return DROPPED
+
+
+def _vote_of(value: Any) -> tuple[Vote, Any]:
+    """Return the vote and the result for a step's return value.
+
+    The response of a barrier, such as `sql.step`, contains both.
+    """
+    if isinstance(getattr(value, "body", None), bytes) and getattr(value, "status", 0) in (
+        200,
+        409,
+    ):
+        return "commit" if value.status == 200 else "abort", json.loads(value.body or b"null")
+    return "commit", value

@@ -1,0 +1,112 @@
+"""The program's functions in a `Saga`: its steps, their undos, and its hooks."""
+
+import inspect
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from raftcoord import arguments
+from raftcoord.client.runtime.callables import check_callback, display_name
+from raftcoord.client.sagas.adapters import StepFunction
+from raftcoord.client.sagas.messages import Message
+from raftcoord.errors import Malformed
+
+if TYPE_CHECKING:
+    from raftcoord.client.sync.client import Client
+
+Function = Callable[..., Any]
+"""Takes a `Message`, and with `db=` also a connection."""
+F = TypeVar("F", bound=Function)
+
+
+class StepRefused(Exception):
+    """Raised by a step of a `Saga` to abort it, or by a hook to end without a retry.
+
+    Args:
+        result: JSON value to store as the step's result, such as the cause.
+    """
+
+    def __init__(self, result: Any = None) -> None:
+        super().__init__(result)
+        self.result = result
+
+
+class StepDatabase(ABC):
+    """The base class of `sql.Database`, which the client must not import."""
+
+    @abstractmethod
+    def _once(self, function: Function) -> StepFunction:
+        """Return a function of the same kind that commits the work of `function` at most once."""
+
+    @abstractmethod
+    def _in_thread(self, blocking: StepFunction) -> StepFunction:
+        """Return a coroutine function that makes a blocking call outside the event loop."""
+
+    @abstractmethod
+    def check_relay(self) -> None:
+        """Raise Misused if it is known without a connection that the outbox cannot be relayed."""
+
+    @abstractmethod
+    def _recover(self, client: "Client") -> None:
+        """Run one `sql.recover`, for a test."""
+
+
+def _no_undo(message: Message) -> None:
+    pass
+
+
+class SagaStep:
+    """A function of a `Saga`, created by `Saga.step`. Calling it calls the function."""
+
+    def __init__(
+        self, function: Function, *, retired: bool, db: StepDatabase | None = None
+    ) -> None:
+        if db is not None and not isinstance(db, StepDatabase):
+            allowed = "sql.Database(...), from raftcoord.contrib"  # type: ignore[unreachable]
+            text = f"db must be {allowed}, not a {type(db).__name__}"
+            raise arguments.WrongType(text, field="db", allowed=allowed)
+        self._function = function
+        self._db = db
+        self._do = function if db is None else db._once(function)
+        self._undo: StepFunction = _no_undo
+        self._retired = retired
+
+    def __call__(self, message: Message, *db: Any) -> Any:
+        return self._function(message, *db)
+
+    def undo(self, function: F) -> F:
+        """Register the compensation, which is retried until it succeeds.
+
+        If the step has `db=`, the undo gets a connection too, and runs once if the step has
+        committed. Otherwise it also runs if the step refused, failed or never started, and may
+        repeat: find the step's work by `message.idempotency_key`.
+        """
+        if self._db is None:
+            self._undo = function
+            return function
+        if function in (self, self._function):
+            text = f"step {display_name(self._function)} has db=, so as its own undo it would do"
+            allowed = "another function"
+            raise Malformed(f"{text} its work again: pass {allowed}", field="undo", allowed=allowed)
+        check_callback("undo", function, awaited=True)
+        self._undo = self._db._once(function)
+        return function
+
+    def _has_undo(self) -> bool:
+        return self._undo is not _no_undo
+
+
+def inner(function: Function) -> Function:
+    """Return the function of a `SagaStep` that serves as an undo, or else the function itself."""
+    return function._function if isinstance(function, SagaStep) else function
+
+
+def check_signature(option: str, function: StepFunction) -> None:
+    """Reject a function that cannot be called, which would otherwise be retried for hours."""
+    try:
+        with suppress(ValueError):  # some built-in functions have no signature
+            inspect.signature(function, follow_wrapped=False).bind(None)
+    except TypeError as error:
+        text = f"{option} {display_name(function)} must take one argument, the message: {error}"
+        raise arguments.WrongType(text, field=option, allowed="function(message)") from None

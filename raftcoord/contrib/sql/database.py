@@ -1,0 +1,181 @@
+"""`Database`: the argument `db=` of a `Saga`'s steps and hooks, which run inside `sql.step`."""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Hashable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any
+
+from msgspec.structs import asdict, replace
+
+from raftcoord import arguments
+from raftcoord.client import Client, Message, Misused, StepRefused
+from raftcoord.client.runtime.callables import display_name, ensure_finished, is_coroutine_function
+from raftcoord.client.sagas.adapters import StepFunction
+from raftcoord.client.sagas.functions import Function, StepDatabase
+from raftcoord.commands.saga_hooks import is_hook
+from raftcoord.contrib.sql.recovery import recover
+from raftcoord.contrib.sql.sources import async_connected, connected, source_of
+from raftcoord.contrib.sql.steps import Step, async_step, refusing, step
+
+
+class Database(StepDatabase):
+    """A database in which a `Saga`'s functions do their work exactly once; see `Saga.step`.
+
+    Each call of such a function gets a connection with an open transaction, as in `step`. The
+    library commits it, so the function must not. Creating this object opens no connection.
+
+    `raftcoord worker` also relays this database's outbox, on a blocking connection outside the
+    pool. For an asynchronous engine, it opens the engine's URL with psycopg, PyMySQL or sqlite3,
+    without its `connect_args`. It cannot do so for psycopg2, for a pool of asyncpg, or for a
+    function that opens an asynchronous connection: pass the worker `--database` then.
+
+    Example:
+        shop = sql.Database("default")
+
+        @order.step(db=shop)
+        def reserve(message, db): ...
+
+    Args:
+        source: an alias in Django's `DATABASES`; a SQLAlchemy engine or sessionmaker; a pool of
+            psycopg or asyncpg; or a function that returns a new connection, or a context manager
+            for one. An asynchronous source needs coroutine functions, and a blocking one needs
+            plain functions. A pool of psycopg is opened at its first use.
+
+    Raises Malformed for a single connection or session, which concurrent runs would share.
+    """
+
+    def __init__(self, source: Any) -> None:
+        self._source = source_of(source)
+        self._identity = source if isinstance(source, Hashable) else id(source)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Database) and other._identity == self._identity
+
+    def __hash__(self) -> int:
+        return hash(self._identity)
+
+    def __str__(self) -> str:
+        return self._source.label
+
+    def __repr__(self) -> str:
+        return f"<Database: {self}>"
+
+    def check_relay(self) -> None:
+        """Raise Misused if it is known without a connection that the outbox cannot be relayed."""
+        self._source.relay()
+
+    def connect_relay(self) -> AbstractContextManager[Any]:
+        """Return a context manager for a connection that suits `recover`. Raises Misused."""
+        return self._source.relay()()
+
+    def _recover(self, client: Client) -> None:
+        # A second connection would not see a database in memory.
+        opening = self.connect_relay() if self._source.is_async else connected(self._source.open())
+        with opening as connection:
+            recover(client, connection, wait=0)
+
+    def _in_thread(self, blocking: StepFunction) -> StepFunction:
+        return self._source.in_thread(blocking)
+
+    def _once(self, function: Function) -> StepFunction:
+        source = self._source
+        count = self._count_arguments(function)
+
+        def blocking(message: Message) -> Any:
+            with connected(source.open()) as db, step(db, message) as current, _checked(current):
+                if current.do or current.undo:
+                    result = function(*(_given(current), db)[:count])
+                    _keep(current, ensure_finished(function, result))
+            return _outcome(current)
+
+        async def asynchronous(message: Message) -> Any:
+            async with async_connected(source.open()) as db, async_step(db, message) as current:
+                with _checked(current):
+                    if current.do or current.undo:
+                        _keep(current, await function(_given(current), db))
+            return _outcome(current)
+
+        is_async = is_coroutine_function(function)
+        if source.is_async not in (None, is_async):
+            allowed = "async def" if source.is_async else "def"
+            kind = "asynchronous" if source.is_async else "blocking"
+            text = f"{source.label} is {kind}: define {display_name(function)} with `{allowed}`"
+            raise arguments.WrongType(text, field="db", allowed=allowed)
+        if is_async:
+            source.is_async = True  # that of a function shows only here
+        wrapper = asynchronous if is_async else blocking
+        wrapper.__name__ = display_name(function)
+        return wrapper
+
+    def _count_arguments(self, function: Function) -> int:
+        """Return 2 if a function takes the message and the connection, or 1. Raises WrongType."""
+        signature = inspect.signature(function)
+        for count in (2,) if self._source.passes_connection else (2, 1):
+            try:
+                signature.bind(*range(count))
+            except TypeError:
+                continue
+            return count
+        text = f"{display_name(function)} has db=, so it must take the message and the connection"
+        raise arguments.WrongType(text, field="db", allowed="function(message, db)")
+
+
+class _StepMessage(Message, frozen=True):
+    """The message of a step with `db=`, and of its undo."""
+
+    @property
+    def idempotency_key(self) -> str:
+        text = (
+            f"step {self.participant} has db=, so its undo runs only if it has committed, and would"
+            " miss a call whose response was lost: call the other system in a step without db="
+        )
+        raise Misused(text, reason="step")
+
+
+def _given(current: Step) -> Message:
+    """Return the message for the program's function."""
+    name = current.message.participant
+    if is_hook(name):
+        return current.message
+    message = _StepMessage(**asdict(current.message))
+    if not current.undo:
+        return message
+    # The database has the result even if it is too large for the cluster, or its vote was lost.
+    stored = {} if current.result is None else {name: current.result}
+    return replace(
+        message,
+        step_outcome="done",
+        results=message.results | stored,
+        dropped_results=[each for each in message.dropped_results if each != name],
+    )
+
+
+@contextmanager
+def _checked(current: Step) -> Iterator[None]:
+    """Fail an undo that would be skipped by mistake, and turn `StepRefused` into a refusal."""
+    message = current.message
+    if current._is_undo_of_nothing and message.vote == "commit":
+        text = (
+            f"step {message.participant} has succeeded, but this database has no record of it. If"
+            " the step has just got db=, undo it by hand, or deploy the former step with"
+            " retired=True, and give the new one another name"
+        )
+        raise Misused(text, reason="step")
+    with refusing(current):
+        yield
+
+
+def _keep(current: Step, result: Any) -> None:
+    if current.message.decision is None:  # nothing reads the result of an undo or a hook
+        current.result = result
+
+
+def _outcome(current: Step) -> Any:
+    """Return the stored result, which is the same in a repeat. Raises StepRefused."""
+    result = json.loads(current.response.body)
+    if current._is_refused:
+        raise StepRefused(result)
+    return result
