@@ -311,6 +311,10 @@ def begin_tracked(
     return _begin_or_find(connection, body, any_participants)
 
 
+class Existing(dict[str, Any]):
+    """The view of a transaction that a begin has found by its key, instead of beginning it."""
+
+
 async def _begin_or_find(
     connection: ClusterConnection, body: dict[str, Any], any_participants: bool
 ) -> dict[str, Any]:
@@ -325,7 +329,7 @@ async def _begin_or_find(
                     continue  # it has shrunk since the rejection, which therefore has no comparison
                 difference = _difference(body, view, error.fields, any_participants)
                 if difference is None:
-                    return dict(view)
+                    return Existing(view)
                 text = f"key {body['key']!r} names transaction {view['id']}, which has {difference}"
                 advice = "repeat the first call unchanged; another key runs a second transaction"
                 raise TransactionExists(f"{text}; {advice}", **error.fields) from None

@@ -85,10 +85,10 @@ def _submit(client: Client, connection: Connection, rows: Rows) -> list[Sent]:
             except REJECTIONS as error:
                 remaining[key] = reason(error)
             else:
-                sent.append((key, begun.id, ", ".join(receivers)))
+                sent.append(Sent(key, begun.id, ", ".join(receivers)))
                 del remaining[key]
     finally:
-        accepted = [key for key, _, _ in sent]
+        accepted = [one.key for one in sent]
         run_alone(connection, _SETTLE, accepted, json.dumps(remaining), list(remaining))
     return sent
 

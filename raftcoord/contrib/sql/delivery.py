@@ -9,14 +9,15 @@ from __future__ import annotations
 
 import json
 import time
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
 from raftcoord.client import Client, extensions
 from raftcoord.client.sagas.adapters import BlockingAdapter
 from raftcoord.client.sagas.worker import NewRun, begin_run
+from raftcoord.client.transactions import Existing
 from raftcoord.contrib.sql.blocking import complete
-from raftcoord.contrib.sql.operations.records import ClaimedRow, Records, Sent
+from raftcoord.contrib.sql.operations.records import CLAIM, ClaimedRow, Records, Sent
 from raftcoord.errors import (
     BodyTooLarge,
     Forbidden,
@@ -46,6 +47,17 @@ _MAY_HAVE_RUN: Final = (
 )
 
 
+class _Begun(NamedTuple):
+    """The transaction of a row.
+
+    Attributes:
+        preceded_row: the row's first attempt has found it, instead of beginning it.
+    """
+
+    transaction: int
+    preceded_row: bool = False
+
+
 def reason(error: RaftcoordError) -> str:
     """Return the value of the column `error`, in ASCII, which fits every database."""
     return error.detail.encode("ascii", "backslashreplace").decode()
@@ -59,9 +71,12 @@ def deliver(client: Client, records: Records, wait: float) -> list[Sent]:
     """
     sent = records.relay(client)
     start, deadline = records.start_delivery(), time.monotonic() + wait
-    while start is not None and (rows := records.claim(start)) is not None:
+    while start is not None:
+        claim_ends = time.monotonic() + CLAIM.total_seconds()
+        if (rows := records.claim(start)) is None:
+            break
         try:
-            sent += _advance(client, records, rows, deadline)
+            sent += _advance(client, records, rows, deadline=deadline, claim_ends=claim_ends)
         finally:
             for row in rows:
                 row.pause = _pause_of(row)
@@ -70,14 +85,14 @@ def deliver(client: Client, records: Records, wait: float) -> list[Sent]:
 
 
 def _advance(
-    client: Client, records: Records, rows: list[ClaimedRow], deadline: float
+    client: Client, records: Records, rows: list[ClaimedRow], *, deadline: float, claim_ends: float
 ) -> list[Sent]:
     """Submit the rows that have no transaction, and find those that are done."""
     new = [row for row in rows if row.transaction is None]
     for row in rows:
         if row.transaction is not None:
             _check(client, row, row.transaction, 0)
-    sent = [one for row in new if (one := _submit(client, records, row)) is not None]
+    sent = [one for row in new if (one := _submit(client, records, row, claim_ends)) is not None]
     # One receiver that is down must leave time for the later rows of the other orders.
     until = time.monotonic() + min((deadline - time.monotonic()) / 2, MAX_WAIT)
     for row in new:
@@ -86,33 +101,38 @@ def _advance(
     return sent
 
 
-def _submit(client: Client, records: Records, row: ClaimedRow) -> Sent | None:
+def _submit(client: Client, records: Records, row: ClaimedRow, claim_ends: float) -> Sent | None:
     """Pass a row to the cluster. Return None if that rejects it, or another process was faster."""
     if (row.error or "").startswith(_OTHER_RUN):
         return None  # after that run's retention, a retry would begin a second one
     request = json.loads(row.arguments)
+    begun = None
     try:
         if row.kind == "message":
-            row.transaction = client.send(**request, key=row.key).id
+            begun = _Begun(client.send(**request, key=row.key).id)
         elif row.kind in ("saga", "run"):
-            row.transaction = _begin_once(client, records, row, request)
+            begun = _begin_once(client, records, row, request)
         else:
             raise Malformed(f"a newer version has added this {row.kind}: upgrade the recovery")
     except REJECTIONS as error:
         is_final = row.kind == "run" and isinstance(error, TransactionExists)
         row.error = f"{_OTHER_RUN}{reason(error)}" if is_final else reason(error)
-    if row.transaction is None:
+    if begun is None:
         return None
+    row.transaction = begun.transaction
     row.error = None
     row.age = 0
     row.is_done = row.order is None
-    return row.key, row.transaction, ", ".join(request["urls"])
+    # Once the claim has ended, another process may have begun the run for this very row.
+    is_duplicate = begun.preceded_row and time.monotonic() < claim_ends
+    receivers = ", ".join(request["urls"])
+    return Sent(row.key, row.transaction, receivers, "duplicate" if is_duplicate else "sent")
 
 
 def _begin_once(
     client: Client, records: Records, row: ClaimedRow, request: dict[str, Any]
-) -> int | None:
-    """Begin a saga and return its id, or None if its row is gone.
+) -> _Begun | None:
+    """Begin a saga and return its transaction, or None if its row is gone.
 
     The key prevents a second run only for the saga's retention, so the row records the time of the
     first attempt that may have succeeded.
@@ -129,13 +149,14 @@ def _begin_once(
         found = extensions.request(client, "GET", target).value
         if not found["transactions"]:
             raise Malformed(_MAY_HAVE_RUN.format(table=records.queue_table))
-        return int(found["transactions"][0]["id"])
+        return _Begun(int(found["transactions"][0]["id"]))
     try:
         if row.kind == "saga":
-            return client.saga(**request, key=key).id
+            return _Begun(client.saga(**request, key=key).id)
         options: Any = {name: request[name] for name in request.keys() - {"urls", "timeout"}}
         new = NewRun(request["urls"], request["timeout"], options)
-        return int(complete(begin_run(BlockingAdapter(client), new))["id"])
+        view = complete(begin_run(BlockingAdapter(client), new))
+        return _Begun(int(view["id"]), preceded_row=not age and isinstance(view, Existing))
     except RaftcoordError as error:
         if not age and not isinstance(error, OutcomeUnknown):
             records.unmark_begun(row.key)

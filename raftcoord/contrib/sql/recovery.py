@@ -26,6 +26,7 @@ from raftcoord.contrib.sql.operations.parts import (
     Unfinished,
     locations_in,
 )
+from raftcoord.contrib.sql.operations.portable import Portable
 from raftcoord.contrib.sql.two_phase.stages import acknowledge, acknowledge_abort
 from raftcoord.errors import Forbidden, Forgotten, OutcomeLost, UnknownTransaction
 
@@ -41,6 +42,8 @@ class Part(NamedTuple):
 
     - `committed`, `rolled back`: the part is finished.
     - `sent`: the cluster has accepted the message or saga.
+    - `duplicate`: the row has begun nothing, because its `key` names an earlier run of the `Saga`.
+      If an interrupted attempt of this row may have begun that run, the outcome is `sent`.
     - `open`: the transaction is undecided. A later recovery finishes the part.
     - `busy`: another session holds the part, or is finishing it. A later recovery checks it again.
 
@@ -138,6 +141,15 @@ def rejections(connection: Any) -> dict[str, str]:
         return db.records().rejections()
 
 
+def lacks_tables(connection: Any) -> bool:
+    """Return whether MySQL or SQLite has no outbox. PostgreSQL is not checked."""
+    db = databases.blocking(connection, begins=True)
+    if not isinstance(db, Portable):
+        return False
+    with entered(db.reporting_loss(owns_transaction=True)):
+        return not complete(db.read("select count(*) from raftcoord_outbox where 1 = 0"))
+
+
 class Recovery:
     """The three jobs of `recover` on one connection, for a service that schedules them itself.
 
@@ -168,7 +180,7 @@ class Recovery:
             found, old_markers = self._recover_parts(records.check())
             records.maintain()
             sent = records.relay(client, rejected=True) + delivery.deliver(client, records, wait)
-            found += [Part(*message, "sent") for message in sent]
+            found += [Part(*message) for message in sent]
             found += [Part(key, 0, "", "rejected") for key in records.rejections()]
         if self._slices is None:
             old_steps = clean_up.steps(client, records, self._key_prefix)
@@ -179,7 +191,7 @@ class Recovery:
         """Pass new messages and sagas to the cluster."""
         with self._reporting_loss():
             sent = delivery.deliver(self._client, self._records, wait)
-        return [Part(*message, "sent") for message in sent]
+        return [Part(*message) for message in sent]
 
     def clean_up(self) -> bool:
         """Delete one slice of old rows. Return whether more may be left."""

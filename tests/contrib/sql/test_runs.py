@@ -2,12 +2,15 @@
 
 import asyncio
 from contextlib import suppress
+from datetime import timedelta
 from importlib import import_module
 
 import pytest
 
 from raftcoord.client import AsyncClient, LockTimeout, Malformed, Saga
 from raftcoord.contrib import sql
+from raftcoord.contrib.sql import delivery
+from raftcoord.errors import OutcomeUnknown
 from tests.client.sagas.helpers import Order
 from tests.cluster.harness import wait_for
 from tests.contrib.sql.databases import execute, on
@@ -40,7 +43,7 @@ def test_a_key_finds_the_run_of_other_steps_but_not_of_other_data(
     for meta in {"n": 1}, {"n": 2}:
         run(database, "async session", lambda session, meta=meta: add(session, meta))
     found = [(part.outcome, part.transaction) for part in sql.recover(raftcoord_client, db)]
-    assert found == [("sent", first.id), ("rejected", 0)]
+    assert found == [("duplicate", first.id), ("rejected", 0)]
     Order("xb").work(raftcoord_client, once=True)
     raftcoord_cluster.advance(7_200)  # the key is free again
     database.do("update raftcoord_outbox set due = at")
@@ -55,6 +58,46 @@ def test_an_old_attempt_is_found_by_the_key_of_its_run(database, raftcoord_clien
     begun = Order().start(raftcoord_client, key="42")
     database.do("update raftcoord_outbox set began = at - 3000")
     assert [part.transaction for part in sql.recover(raftcoord_client, db)] == [begun.id]
+
+
+def test_only_the_second_row_with_a_key_is_a_duplicate(database, raftcoord_client):
+    db = database.connect()
+    for _ in range(2):
+        sql.saga(db, Order(), key="42")
+    db.commit()
+    first, second = sql.recover(raftcoord_client, db)
+    assert (first.outcome, second.outcome) == ("sent", "duplicate")
+    assert (second.transaction, second.needs_help) == (first.transaction, False)
+    assert sql.backlog(db)[:3] == (0, 0, 0)
+
+
+@on("postgres", "sqlite")
+def test_a_rows_own_repeat_is_no_duplicate(database, raftcoord_client, monkeypatch):
+    db = database.connect()
+    sql.saga(db, Order(), key="42")
+    db.commit()
+    begin_run = delivery.begin_run
+
+    async def lose_response(*arguments):
+        await begin_run(*arguments)
+        raise OutcomeUnknown("the response was lost")
+
+    with monkeypatch.context() as patch, pytest.raises(OutcomeUnknown):
+        patch.setattr(delivery, "begin_run", lose_response)
+        sql.recover(raftcoord_client, db)
+    assert [part.outcome for part in sql.recover(raftcoord_client, db)] == ["sent"]
+
+
+@on("sqlite")
+def test_a_run_that_another_relay_may_have_begun_for_the_row_is_no_duplicate(
+    database, raftcoord_client, monkeypatch
+):
+    db = database.connect()
+    sql.saga(db, Order(), key="42")
+    db.commit()
+    Order().start(raftcoord_client, key="42")
+    monkeypatch.setattr(delivery, "CLAIM", timedelta())  # as if this relay had been frozen
+    assert [part.outcome for part in sql.recover(raftcoord_client, db)] == ["sent"]
 
 
 async def add(session, meta):

@@ -18,8 +18,18 @@ CLAIM: Final = timedelta(seconds=10)
 MAX_BEHIND: Final = timedelta(minutes=5)
 """Longest pause between two checks of a row behind another, which an operator may have deleted."""
 
-Sent = tuple[str, int, str]
-"""A message's key, its transaction id, and its receivers."""
+
+class Sent(NamedTuple):
+    """A row that the cluster has accepted, with the fields of `recovery.Part`.
+
+    Attributes:
+        outcome: `duplicate` if the row began nothing, because its key names an earlier run.
+    """
+
+    key: str
+    transaction: int
+    receivers: str
+    outcome: Literal["sent", "duplicate"] = "sent"
 
 
 @dataclass
