@@ -1,6 +1,7 @@
 """`raftcoord tx recover` and `tx backlog`, and their connections to the user's databases.
 
 - `recover`, `backlog`: the commands.
+- `following`: the schedule of a recovery that runs as a service, also in `raftcoord worker`.
 - `dsn`: chooses the database by `--dsn`.
 - `urls`: splits the value of `--dsn`.
 - `base`: what the commands need of a database.

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import click
 
-from raftcoord.cli.common import AS_JSON, duration, fail, getter, show
+from raftcoord.cli.common import AS_JSON, duration, fail, getter, show, warn
 from raftcoord.cli.databases.base import CannotConnect
 from raftcoord.cli.databases.dsn import (
-    DSN,
+    FORMS,
     NO_DATABASE,
     database_of,
     exit_with,
@@ -19,23 +19,26 @@ TOO_OLD = 1
 
 
 @click.command(context_settings={"allow_extra_args": True})
-@DSN
+@click.option("--dsn", "dsns", required=True, multiple=True, help=FORMS)
 @click.option("--max-age", type=duration(), help="Exit with status 1 if the age is greater.")
 @AS_JSON
-def backlog(dsn: str, max_age: float | None, as_json: bool) -> None:
+def backlog(dsns: tuple[str, ...], max_age: float | None, as_json: bool) -> None:
     """Show the backlog of a database's outbox, and its age.
 
-    Rows are ready for the relay (`tx recover`), waiting in their order, or rejected. The age is the
-    seconds for which the relay is behind; a slow saga or a rejected row does not raise it.
+    Rows are ready for the relay (`tx recover` or a worker), waiting in their order, or rejected.
+    The age is the seconds for which the relay is behind; a slow saga or a rejected row does not
+    raise it.
 
     The command needs only SELECT on the outbox, and neither the relay nor the cluster. Pass a
     password as for `tx recover`. Exit status 69 if the database cannot be read.
     """
     reject_extra_arguments()
+    if len(set(dsns)) > 1:
+        warn("only the last --dsn is read: run this command once for each database")
     from raftcoord.contrib import sql
 
     try:
-        database = database_of(dsn, detect_dead_host=True)
+        database = database_of(dsns[-1], detect_dead_host=True)
         try:
             with database.connect() as connection:
                 found = sql.backlog(connection)

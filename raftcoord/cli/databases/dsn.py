@@ -16,12 +16,7 @@ NO_DATABASE = 69
 NO_PACKAGE = 64
 SCHEMES = "postgresql://, mysql://, mariadb://, sqlite:///, or a libpq connection string"
 _WITHOUT_SLASHES = re.compile(r"\s*(postgres|mysql|mariadb|sqlite)[\w+]*:", re.IGNORECASE)
-DSN = click.option(
-    "--dsn",
-    required=True,
-    help="Database URL (postgresql://, mysql://, mariadb://, sqlite:///) or libpq connection"
-    " string.",
-)
+FORMS = "Database URL (postgresql://, mysql://, mariadb://, sqlite:///) or libpq connection string."
 
 
 def exit_with(message: str, status: int) -> NoReturn:
@@ -37,11 +32,12 @@ def reject_extra_arguments() -> None:
         raise click.UsageError("Got unexpected extra arguments. Put --dsn in quotes.", context)
 
 
-def database_of(dsn: str, *, detect_dead_host: bool = False) -> Database:
+def database_of(dsn: str, *, detect_dead_host: bool = False, option: str = "--dsn") -> Database:
     """Return the database that `--dsn` names, and import only its driver. Raises Malformed.
 
     Args:
         detect_dead_host: give PostgreSQL default timeouts, which MySQL always has.
+        option: its name in the message for an unknown scheme.
     """
     try:
         dsn.encode()
@@ -69,4 +65,4 @@ def database_of(dsn: str, *, detect_dead_host: bool = False) -> Database:
             except ImportError:
                 exit_with("this needs a Python that was built with the module sqlite3", NO_PACKAGE)
             return SQLite(rest)
-    exit_with(f"--dsn has the unknown scheme {scheme}; allowed: {SCHEMES}", NO_DATABASE)
+    exit_with(f"{option} has the unknown scheme {scheme}; allowed: {SCHEMES}", NO_DATABASE)

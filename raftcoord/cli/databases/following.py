@@ -1,0 +1,70 @@
+"""The schedule of a recovery that runs as a service, in `tx recover --follow` and in the worker."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from raftcoord.cli.databases.base import Database
+from raftcoord.client import Client, Misused
+
+if TYPE_CHECKING:
+    from raftcoord.contrib.sql import Part
+
+FOLLOW_EVERY: Final = 5.0
+"""Default seconds between two recoveries."""
+RECONNECT: Final = 1.0
+"""Seconds from the end of a connection to the next attempt."""
+POLL: Final = 0.1
+"""Seconds between reads of the outbox. A sender that executes NOTIFY cannot be prepared."""
+
+
+class Findings(NamedTuple):
+    """The result of one recovery or delivery.
+
+    Attributes:
+        reasons: why rows are rejected, by key.
+        refusal: why prepared parts could not be finished, such as a missing privilege.
+    """
+
+    parts: list[Part]
+    reasons: Mapping[str, str]
+    refusal: Misused | None = None
+
+
+def follow(
+    client: Client,
+    database: Database,
+    connection: Any,
+    *,
+    prefix: str,
+    every: float,
+    reported: set[Part],
+) -> Iterator[Findings]:
+    """Recover and deliver until a new connection is needed. Yield each result, also an empty one.
+
+    Args:
+        every: seconds between two recoveries.
+        reported: the parts that the last recovery found, which the next one omits. It is updated.
+    """
+    from raftcoord.contrib.sql import recovery
+
+    jobs = recovery.Recovery(client, connection, prefix)
+    while True:
+        found = jobs.run(POLL)  # a slow receiver must delay no others
+        new = [part for part in found if part not in reported]
+        yield Findings(new, recovery.rejections(connection), jobs.refusal)
+        reported.clear()
+        reported.update(found)
+        end = time.monotonic() + every
+        while time.monotonic() < end:
+            if database.is_replaced():
+                return
+            sent = jobs.deliver(POLL)
+            yield Findings(sent, {})
+            # Also after a delivery, or steady traffic would keep every old row.
+            if not jobs.clean_up() and not sent:
+                time.sleep(POLL)
+        if jobs.refusal is not None:
+            return  # only a new connection gets a privilege that was granted meanwhile
