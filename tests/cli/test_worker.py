@@ -1,18 +1,14 @@
 """`raftcoord worker`, as a process that is deployed and stopped."""
 
-import os
 import signal
-import subprocess
-import sys
-from contextlib import ExitStack
 
 import pytest
 
 from raftcoord.client import Saga
 from raftcoord.testing.plugin import raftcoord_client, raftcoord_cluster
+from tests.cli.workers import workers_in
 from tests.client.runtime.helpers import SIGNAL_IN_NEW_CHILD
 from tests.cluster.harness import wait_for
-from tests.project.runner import ROOT
 
 __all__ = ["raftcoord_client", "raftcoord_cluster"]
 pytestmark = pytest.mark.slow
@@ -54,36 +50,10 @@ def first(message):
 """
 
 
-class Worker:
-    def __init__(self, folder, nodes, *arguments):
-        self._log = folder / "log"
-        with self._log.open("w") as log:
-            self.process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "raftcoord", "worker", "--nodes", nodes, *arguments],
-                cwd=folder,
-                env={**os.environ, "PYTHONPATH": f"{ROOT}:{folder / 'site'}"},
-                stderr=log,
-            )
-
-    def log(self):
-        return self._log.read_text()
-
-    def stop(self, number=signal.SIGTERM):
-        self.process.send_signal(number)
-        wait_for(lambda: "stopping" in self.log(), "the worker to stop")
-
-
 @pytest.fixture
 def start(tmp_path, raftcoord_cluster):
     (tmp_path / "app.py").write_text(APP)
-    with ExitStack() as exits:
-
-        def start(*arguments):
-            worker = Worker(tmp_path, raftcoord_cluster.address, *arguments)
-            exits.callback(worker.process.wait)
-            exits.callback(worker.process.kill)
-            return worker
-
+    with workers_in(tmp_path, raftcoord_cluster.address) as start:
         yield start
 
 

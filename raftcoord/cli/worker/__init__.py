@@ -1,0 +1,143 @@
+"""`raftcoord worker`: run the steps of sagas, and relay their databases, as a service.
+
+- `loading`: imports the sagas.
+- `running`: runs them.
+- `relays`: delivers each database's outbox, and finishes its prepared parts.
+- `stopping`: the signals and `--stop-timeout`.
+- `output`: the log, and what the application prints.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+import traceback
+from typing import Final
+
+import click
+from click.core import ParameterSource
+
+from raftcoord.cli.common import CLIENT_NAME, NODES, duration, fail, tls_options, warn
+from raftcoord.cli.databases.recover import PREFIX
+from raftcoord.cli.worker import loading, output, relays, running
+from raftcoord.cli.worker.stopping import STEPS_INTERRUPTED, Stop
+from raftcoord.client import Saga
+from raftcoord.client.sagas.steps import blocking_functions, needs_async_client, report_exits
+from raftcoord.client.transport import addresses
+from raftcoord.errors import RaftcoordError
+
+STOP_TIMEOUT: Final = 25.0
+"""Seconds. It is below the 30 after which Kubernetes kills a pod by default."""
+_log: Final = logging.getLogger("raftcoord.sagas")
+
+
+@click.command()
+@click.argument("names", metavar="[MODULE:SAGA]...", nargs=-1)
+@click.option(
+    "--concurrency",
+    type=click.IntRange(min=1),
+    default=8,
+    show_default=True,
+    help="Runs of each saga to continue at the same time.",
+)
+@click.option(
+    "--stop-timeout",
+    type=duration(),
+    default=f"{STOP_TIMEOUT:g}s",
+    show_default=True,
+    help="Time that the running steps get after SIGTERM or Ctrl-C.",
+)
+@click.option(
+    relays.OPTION,
+    "dsns",
+    metavar="DSN",
+    multiple=True,
+    help="Also relay and recover this database, given as for `tx recover --dsn`. Repeatable.",
+)
+@click.option("--no-relay", is_flag=True, help="Do not relay the databases of db= functions.")
+@PREFIX
+@click.option(
+    "--log-level",
+    type=click.Choice(["debug", "info", "warning", "error", "critical"], case_sensitive=False),
+    help="Level of the root logger and of raftcoord's. Default: the application's, or warning.",
+)
+@NODES
+@CLIENT_NAME
+@tls_options
+def worker(
+    *,
+    names: tuple[str, ...],
+    concurrency: int,
+    stop_timeout: float,
+    dsns: tuple[str, ...],
+    no_relay: bool,
+    prefix: str,
+    log_level: str | None,
+    nodes: str,
+    ca: str | None,
+) -> None:
+    """Run the steps of sagas until SIGTERM or Ctrl-C.
+
+    Name each Saga like app.sagas:order; the current folder is searched first. If
+    DJANGO_SETTINGS_MODULE is set, Django is set up. RAFTCOORD_NODES and the other variables of the
+    client may be set by these imports, as from a file .env.
+
+    The worker also does the work of `tx recover --follow` for the database of each function with
+    db=, and for each --database. With --database, it needs no saga. An outage of the cluster or of
+    a database does not end the worker.
+
+    After a signal, no further step starts, and the running ones may finish. A second signal ends
+    the worker at once. Other workers repeat an interrupted step after the saga's ttl.
+
+    Exit status 0 after an orderly stop, and 1 if a step outlasted --stop-timeout or called
+    sys.exit().
+    """
+    if not names and not dsns:
+        raise click.UsageError(f"Missing argument 'MODULE:SAGA...', or {relays.OPTION}.")
+    if dsns and any("=" in name for name in names):  # it may be the `password=` of a DSN
+        raise click.UsageError(f"Got unexpected extra arguments. Put {relays.OPTION} in quotes.")
+    source = click.get_current_context().get_parameter_source("nodes")
+    has_address = source is not ParameterSource.DEFAULT
+    # The steps' own clients must reach the same cluster. A default would override a file .env.
+    if has_address:
+        os.environ[addresses.NODES] = nodes
+    if ca is not None:
+        os.environ[addresses.CA] = ca
+    output.print_each_line_at_once()
+    stop = Stop(stop_timeout)
+    stop.take_signals()  # a container's first process would ignore SIGTERM during the imports
+    sagas = loading.load_all(names)
+    stop.take_signals()  # an import may have replaced the handlers
+    if not has_address:
+        nodes = os.environ[addresses.NODES] = os.environ.get(addresses.NODES) or nodes
+    output.configure_logging(log_level)
+    relayed = [] if no_relay else relays.declared_by(sagas, has_dsns=bool(dsns))
+    relayed += relays.named_by(dsns)
+    for saga, name in sagas.items():
+        report_exits(saga)
+        _warn_of_blocking_functions(saga, name)
+    try:
+        if names:
+            warn(f"the worker runs {', '.join(dict.fromkeys(names))}")
+        if relayed:
+            warn(f"the worker relays {', '.join(relay.label for relay in relayed)}")
+        with relays.relaying(relayed, stop, prefix=prefix, nodes=nodes, ca=ca):
+            running.work_until_stopped(list(sagas), concurrency, stop, nodes=nodes, ca=ca)
+    except RaftcoordError as error:
+        fail(error)
+    except SystemExit:  # with the step's own status, it could pass for an orderly stop
+        traceback.print_exc()
+        warn("a step has called sys.exit(), which ends its worker: raise an exception instead")
+        sys.exit(STEPS_INTERRUPTED)
+
+
+def _warn_of_blocking_functions(saga: Saga, name: str) -> None:
+    if needs_async_client(saga) and (plain := blocking_functions(saga)):
+        _log.warning(
+            "%s has a coroutine, so its plain functions run in the event loop, one at a time, and"
+            " block all other runs: %s. Make each a coroutine, with asyncio.to_thread for a"
+            " blocking call, or make all functions plain",
+            name,
+            ", ".join(plain),
+        )

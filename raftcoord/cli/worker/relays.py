@@ -1,0 +1,231 @@
+"""The worker's relays, each of which does for one database what `tx recover --follow` does.
+
+Each relay has its own thread and connection, and the process may end in the middle of its work.
+Another relay then takes over its rows after 10 seconds.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import re
+import threading
+import time
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from raftcoord.cli.databases.base import Database
+from raftcoord.cli.databases.dsn import database_of
+from raftcoord.cli.databases.following import FOLLOW_EVERY, RECONNECT, Findings, follow
+from raftcoord.cli.worker.stopping import Stop
+from raftcoord.client import Client, Misused, Saga
+from raftcoord.client.runtime import threads
+from raftcoord.client.sagas.steps import databases_of
+from raftcoord.errors import Malformed, printable
+
+if TYPE_CHECKING:
+    from raftcoord.contrib.sql import Part
+
+OPTION: Final = "--database"
+LOG_EVERY: Final = 60.0
+"""Seconds between two warnings about one database."""
+STALLED_AFTER: Final = 30.0
+"""Seconds after which a round that has not ended is reported."""
+FINISH_TIMEOUT: Final = 1.0
+"""Seconds after a stop request in which the relays may release the rows that they have claimed."""
+_REMEDY: Final = f"pass its address as {OPTION} DSN, or --no-relay if another process relays it"
+_NO_TABLES: Final = (
+    "%s has no outbox yet; the relay waits for one. If the application has already used its outbox,"
+    " check that this is the same database"
+)
+_PASSWORD: Final = re.compile(
+    r"""(?<=://)[^\s:/]*:\S*(?=@)|(?<=password=)(?:'[^']*'|[^\s&"]+)""", re.IGNORECASE
+)
+"""The credentials of a URL, or the value of a password, in an error that quotes an address."""
+_log: Final = logging.getLogger("raftcoord.relay")
+
+
+class _Declared(Database):
+    """The `db=` of a saga's function. Its driver is not known before it connects."""
+
+    error = Exception
+
+    def __init__(self, db: Any) -> None:
+        self._db = db
+
+    def connect(self) -> AbstractContextManager[Any]:
+        manager: AbstractContextManager[Any] = self._db.connect_relay()
+        return manager
+
+    def describe(self, error: Exception) -> str:
+        return _PASSWORD.sub("***", f"{type(error).__name__}: {error}")
+
+
+class Relay:
+    """The relay and recovery of one database.
+
+    Args:
+        label: names the database in the log, without a secret.
+        is_optional: `--database` may name the same database, so it is no error if this connection
+            cannot be used for a relay.
+    """
+
+    def __init__(self, label: str, database: Database, *, is_optional: bool = False) -> None:
+        self.label = printable(label)
+        self._database = database
+        self._is_optional = is_optional
+        self._reported: set[Part] = set()
+        self._active_at = math.inf
+        """When the last round or attempt to connect ended; infinite while the relay is not run."""
+        self._warned_at = -math.inf
+        self._owes_all_clear = False
+        self._has_checked_tables = False
+
+    def run(self, client: Client, prefix: str, stop: threading.Event) -> None:
+        """Relay until the stop, and connect again after each failure."""
+        try:
+            while True:
+                self._active_at = time.monotonic()
+                try:
+                    self._use_connection(client, prefix, stop)
+                except Exception as error:  # noqa: BLE001  # raised by any driver, or by user code
+                    if isinstance(error, Malformed) and error.fields.get("field") == "databases":
+                        self._give_up(error)
+                        return
+                    if not stop.is_set():  # the stop closes the client
+                        cause = self._database.one_line(error).replace("--dsn", OPTION)
+                        self._warn(f"failed, and retries: {cause}")
+                if stop.wait(RECONNECT):
+                    return
+        finally:
+            self._active_at = math.inf
+
+    def warn_if_stalled(self) -> None:
+        """Report a round that does not end. Call it from another thread than `run`."""
+        if (seconds := time.monotonic() - self._active_at) > STALLED_AFTER:
+            self._warn(
+                f"has been in one round for {seconds:.0f} s: check whether the database hangs, or"
+                " has a large backlog (`raftcoord tx backlog`)"
+            )
+
+    def _use_connection(self, client: Client, prefix: str, stop: threading.Event) -> None:
+        from raftcoord.contrib.sql import recovery
+
+        with self._database.connect() as connection:
+            if not self._has_checked_tables and recovery.lacks_tables(connection):
+                _log.warning(_NO_TABLES, self.label)
+            self._has_checked_tables = True
+            for findings in follow(
+                client,
+                self._database,
+                connection,
+                prefix=prefix,
+                every=FOLLOW_EVERY,
+                reported=self._reported,
+            ):
+                self._active_at = time.monotonic()
+                self._report(findings)
+                if stop.is_set():
+                    return
+
+    def _report(self, findings: Findings) -> None:
+        for part in findings.parts:
+            level, text = _describe(part, findings.reasons)
+            _log.log(level, "%s: %s", self.label, printable(text))
+        if findings.refusal is not None:
+            self._warn(f"cannot finish prepared parts: {findings.refusal}", is_outage=False)
+        elif self._owes_all_clear:
+            self._owes_all_clear = False
+            # At the level of the failure, which would otherwise seem to last.
+            _log.warning("the relay of %s works again", self.label)
+
+    def _warn(self, text: str, *, is_outage: bool = True) -> None:
+        """Log a problem, unless one was logged in the last `LOG_EVERY` seconds."""
+        if time.monotonic() >= self._warned_at + LOG_EVERY:
+            self._warned_at = time.monotonic()
+            self._owes_all_clear = is_outage
+            _log.warning("the relay of %s %s", self.label, printable(text))
+
+    def _give_up(self, error: Malformed) -> None:
+        """Report a driver that has no recovery, which no retry would change."""
+        if self._is_optional:
+            _log.info("%s is left to %s: %s", self.label, OPTION, error)
+        else:
+            _log.error("%s is not relayed, because %s: %s", self.label, error, _REMEDY)
+
+
+def _describe(part: Part, reasons: Mapping[str, str]) -> tuple[int, str]:
+    """Return the level and the text of a result's log record."""
+    if part.outcome == "duplicate":
+        return logging.WARNING, (
+            f"{part.gid} is a duplicate, and has begun nothing: its key names the earlier run"
+            f" {part.transaction} (`raftcoord tx show {part.transaction}`)"
+        )
+    if part.outcome == "rejected":
+        return logging.ERROR, f"{part.gid} is rejected: {reasons.get(part.gid, 'see its row')}"
+    text = f"{part.gid} of transaction {part.transaction} ({part.participant}) is {part.outcome}"
+    if part.needs_help:
+        return logging.ERROR, f"{text}, and needs an operator"
+    return logging.INFO, text
+
+
+def named_by(dsns: Iterable[str]) -> list[Relay]:
+    """Return a relay for each `--database`, labelled by its position. Raises a usage error."""
+    relays: dict[str, Relay] = {}
+    for position, dsn in enumerate(dsns, 1):
+        try:
+            database = database_of(dsn, detect_dead_host=True, option=OPTION)
+        except Malformed as error:
+            raise click.UsageError(error.detail.replace("--dsn", OPTION)) from None
+        relays.setdefault(dsn, Relay(f"{OPTION} {position}", database))
+    return list(relays.values())
+
+
+def declared_by(sagas: Mapping[Saga, str], *, has_dsns: bool) -> list[Relay]:
+    """Return a relay for each `db=` of the sagas.
+
+    Args:
+        has_dsns: `--database` is given, and is taken to cover each `db=` that cannot be relayed.
+
+    Raises:
+        UsageError: a `db=` cannot be relayed.
+    """
+    relays = []
+    for db, name in {db: name for saga, name in sagas.items() for db in databases_of(saga)}.items():
+        try:
+            db.check_relay()
+        except Misused as error:
+            if not has_dsns:
+                raise click.UsageError(f"{name}: {error.detail}; {_REMEDY}") from None
+        else:
+            relays.append(Relay(str(db), _Declared(db), is_optional=has_dsns))
+    return relays
+
+
+@contextmanager
+def relaying(
+    relays: list[Relay], stop: Stop, *, prefix: str, nodes: str, ca: str | None
+) -> Iterator[None]:
+    """Run the relays until the stop, which the block must request before it ends."""
+    if not relays:
+        yield
+        return
+
+    def watch() -> None:
+        while not stop.requested.wait(STALLED_AFTER / 3):
+            for relay in relays:
+                relay.warn_if_stalled()
+
+    # The steps have another client, so that no request of theirs queues behind a relay's.
+    with Client(nodes, ca=ca) as client:
+        running = [
+            threads.start("raftcoord-relay", relay.run, client, prefix, stop.requested)
+            for relay in relays
+        ]
+        threads.start("raftcoord-relay-watch", watch)
+        yield
+        for thread in running:
+            thread.join(stop.spare_time(FINISH_TIMEOUT))

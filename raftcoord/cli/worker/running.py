@@ -1,0 +1,82 @@
+"""Runs the sagas' workers in threads and in an event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import ExitStack, suppress
+from functools import partial
+
+from raftcoord.cli.worker.stopping import Stop
+from raftcoord.client import AsyncClient, Client, Saga
+from raftcoord.client.runtime import threads, waits
+from raftcoord.client.sagas.steps import needs_async_client
+
+
+def work_until_stopped(
+    sagas: list[Saga], concurrency: int, stop: Stop, *, nodes: str, ca: str | None
+) -> None:
+    """Run each blocking saga in a thread, and all others in one event loop, until all have ended.
+
+    The main thread only waits, so that no step can delay the handling of a signal.
+    """
+    if not sagas:
+        stop.requested.wait()
+    asynchronous = [saga for saga in sagas if needs_async_client(saga)]
+    blocking = [saga for saga in sagas if saga not in asynchronous]
+    jobs = []
+    with ExitStack() as exits:
+        if blocking:
+            client = exits.enter_context(Client(nodes, ca=ca))
+            for saga in blocking:
+                work = partial(saga.work, client, concurrency=concurrency, stop=stop.requested)
+                jobs.append(_spawn(work, stop))
+        if asynchronous:
+            connect = partial(AsyncClient, nodes, ca=ca)
+            in_loop = _work_in_loop(asynchronous, connect, concurrency, stop)
+            jobs.append(_spawn(partial(asyncio.run, in_loop), stop))
+        for job in jobs:
+            waits.for_any([job])
+    stop.request()
+    for job in jobs:
+        job.result()
+
+
+def _spawn(work: Callable[[], None], stop: Stop) -> Future[None]:
+    """Start a job in a thread. If it fails, as for a missing permission, all others stop."""
+    job = Future[None]()
+
+    def run() -> None:
+        try:
+            work()
+        except BaseException as error:  # noqa: BLE001  # re-raised by `job.result`
+            stop.request()
+            job.set_exception(error)
+        else:
+            job.set_result(None)
+
+    threads.start("raftcoord-worker", run)
+    return job
+
+
+async def _work_in_loop(
+    sagas: list[Saga], connect: Callable[[], AsyncClient], concurrency: int, stop: Stop
+) -> None:
+    loop = asyncio.get_running_loop()
+    stopped = asyncio.Event()
+
+    def pass_on() -> None:
+        stop.requested.wait()
+        with suppress(RuntimeError):  # the loop has ended
+            loop.call_soon_threadsafe(stopped.set)
+
+    threads.start("raftcoord-stop", pass_on)
+    async with connect() as client:
+        works = [saga.work(client, concurrency=concurrency, stop=stopped) for saga in sagas]
+        tasks = [asyncio.create_task(work) for work in works]
+        # Not a TaskGroup, which would cancel the other sagas' steps after an error.
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        stop.request()
+        await asyncio.wait(tasks)
+    await asyncio.gather(*tasks)
