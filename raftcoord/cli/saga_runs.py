@@ -49,7 +49,7 @@ def warn_if_held(client: Client, names: list[str]) -> None:
     """Warn if a process has a run that is forgotten by force."""
     with suppress(Forbidden):
         if holder := _holder(client, names):
-            warn(f"{holder}: stop that process, then check what its step or undo has done")
+            warn(f"{holder}: stop that process, then check what its step, undo or hook has done")
 
 
 @contextmanager
@@ -82,8 +82,9 @@ def _await_release(client: Client, name: str) -> None:
 def _still_running(client: Client, name: str) -> StateError:
     holder = _holder(client, [name]) or "a process had this run until now"
     return StateError(
-        f"nothing was changed: {holder}, and its step or undo can still take effect. Wait for it or"
-        " stop that process, and check `raftcoord tx show` again; --force forgets the run anyway"
+        f"nothing was changed: {holder}, and its step, undo or hook can still take effect. Wait for"
+        " it or stop that process, and check `raftcoord tx show` again; --force forgets the run"
+        " anyway"
     )
 
 

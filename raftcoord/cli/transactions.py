@@ -15,7 +15,7 @@ from typing import Any
 import click
 from rich.cells import cell_len
 
-from raftcoord.cli import saga_runs
+from raftcoord.cli import saga_hooks, saga_runs
 from raftcoord.cli.common import (
     AS_JSON,
     echo_json,
@@ -33,6 +33,7 @@ from raftcoord.cli.durations import short_duration
 from raftcoord.cli.prefixes import narrow, readable_entries, readable_prefixes
 from raftcoord.client import Client
 from raftcoord.client.extensions import each_page, request, request_in_background, run_in_background
+from raftcoord.commands.saga_hooks import is_hook
 from raftcoord.errors import (
     Forgotten,
     Malformed,
@@ -58,6 +59,7 @@ _FORGETTING = {
     " assume an abort: first finish or undo every part by hand.",
 }
 """Consequences of `forget`, for each state in which it gives up on participants."""
+_FORGETTING_HOOKS = "No worker will call these hooks any more, so do their work by hand: {names}."
 _SHRINKING = (
     "Its participants, results, attempts and meta will be deleted. Its id, key and outcome stay"
     " until its retention ends; until then, it cannot run twice."
@@ -172,6 +174,7 @@ def _summary(record: Record) -> dict[str, object]:
     step, *others = _awaited(record) or [""]
     part = record["participants"].get(step, {})
     retries = _retries(part)
+    outcome = [_outcome(record), *(f"{name} refused" for name in saga_hooks.refused(record))]
     return {
         "id": record["id"],
         "key": record.get("key"),
@@ -181,7 +184,9 @@ def _summary(record: Record) -> dict[str, object]:
         "began": time_of_day(record.get("age")),
         "tries": retries.get("attempts"),
         "next": _next_attempt(retries),
-        "detail": retries.get("error") or _last_failure(record, part) or _outcome(record),
+        "detail": retries.get("error")
+        or _last_failure(record, part)
+        or "; ".join(filter(None, outcome)),
     }
 
 
@@ -220,7 +225,7 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
         outcome=_outcome(record),
         failed_guard=_json(record, "guard"),
         ask=record.get("ask"),
-        step=record.get("step"),
+        step=saga_hooks.current_step(record),
         age=short_duration(record.get("age")),
         began=time_of_day(record.get("age"), full=True),
         time_left=short_duration(record.get("expires_in")),
@@ -230,9 +235,7 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
         worker=saga_runs.describe_worker(client, locks, is_unfinished=is_unfinished),
     )
     for name, part in record["participants"].items():
-        acked = "acknowledged" if part["acked"] else "not acknowledged"
-        done = f", {record['decision']} {acked}" if record["decision"] else ""
-        click.echo(f"\n{printable(name)}: {part['vote'] or 'no'} vote{done}")
+        click.echo(f"\n{printable(name)}: {_progress(record, name)}")
         retries = _retries(part)
         _print_fields(
             "  ",
@@ -243,12 +246,23 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
             next_try=_next_attempt(retries),
         )
         for attempt in part.get("attempts", ()):
-            _print_fields("  ", attempt=_attempt(attempt))
+            _print_fields("  ", attempt=_attempt(name, attempt))
 
 
-def _attempt(attempt: Record) -> str:
+def _progress(record: Record, name: str) -> str:
+    """Describe how far a participant has got, such as `commit vote, abort not acknowledged`."""
+    if is_hook(name):
+        return saga_hooks.describe(record, name)
+    part = record["participants"][name]
+    acked = "acknowledged" if part["acked"] else "not acknowledged"
+    done = f", {record['decision']} {acked}" if record["decision"] else ""
+    return f"{part['vote'] or 'no'} vote{done}"
+
+
+def _attempt(name: str, attempt: Record) -> str:
     """Describe an attempt, such as `14:05:09, 2m3s ago: undo failed with 503: try later`."""
-    what = {None: "vote", "commit": "commit", "abort": "undo"}[attempt["decision"]]
+    kinds = {None: "vote", "commit": "commit", "abort": "undo"}
+    what = "hook" if is_hook(name) else kinds[attempt["decision"]]
     status = f" with {attempt['status']}" if attempt["status"] else ""
     text = f": {attempt['text']}" if attempt["text"] else ""
     outcome = "failed" if attempt["failed"] else "in progress" if attempt["ongoing"] else "done"
@@ -354,7 +368,9 @@ def rollback(client: Client, record: Record, as_json: bool) -> None:
 
 @tx.command()
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--force", is_flag=True, help="Give up even while a process runs a step or an undo.")
+@click.option(
+    "--force", is_flag=True, help="Give up even while a process runs a step, undo or hook."
+)
 @_with_transaction
 def forget(client: Client, record: Record, yes: bool, force: bool, as_json: bool) -> None:
     """Give up on a committed, undoing or lost transaction, or shrink a finished one.
@@ -362,7 +378,7 @@ def forget(client: Client, record: Record, yes: bool, force: bool, as_json: bool
     If you give up, its participants get no more requests, so you must finish their parts. Shrinking
     frees the memory of its details. Neither can be undone.
 
-    A running step of a `Saga` could take effect after you have undone it by hand. The command
+    A running step or hook of a `Saga` could take effect after your repair by hand. The command
     therefore waits up to 5 s until no process has the run, and otherwise changes nothing.
     """
     number, state = record["id"], _state(record)
@@ -370,7 +386,7 @@ def forget(client: Client, record: Record, yes: bool, force: bool, as_json: bool
         raise TransactionOpen(f"transaction {number} is open; run `raftcoord tx rollback` first")
     if state != "lost" and not record["participants"]:
         raise _nothing_to_do(record, "has no details left")
-    consequence = _FORGETTING.get(state, _SHRINKING).format(names=_unacknowledged(record))
+    consequence = _consequence(record)
     pending = [name for name, part in record["participants"].items() if part.get("callback")]
     if state == "aborted" and pending:  # it began below feature level 3
         consequence += " " + _FORGETTING["undoing"].format(names=", ".join(pending))
@@ -397,6 +413,20 @@ def forget(client: Client, record: Record, yes: bool, force: bool, as_json: bool
         click.echo(f"Shrank transaction {number}: its details are deleted.")
 
 
+def _consequence(record: Record) -> str:
+    """Say what `forget` gives up, or deletes."""
+    state = _state(record)
+    if state not in ("committed", "undoing"):
+        return _FORGETTING.get(state, _SHRINKING)
+    others = ", ".join(name for name in _unacknowledged(record) if not is_hook(name))
+    hooks = ", ".join(saga_hooks.unfinished(record))
+    sentences = [
+        others and _FORGETTING[state].format(names=others),
+        hooks and _FORGETTING_HOOKS.format(names=hooks),
+    ]
+    return " ".join(filter(None, sentences))
+
+
 def _forget_run(client: Client, record: Record, locks: list[str]) -> Any:
     """Forget the run of a `Saga`, unless a process has it or has advanced it since `record`."""
     number = record["id"]
@@ -409,8 +439,8 @@ def _forget_run(client: Client, record: Record, locks: list[str]) -> Any:
         return _post(client, number, "forget")
 
 
-def _unacknowledged(record: Record) -> str:
-    return ", ".join(name for name, part in record["participants"].items() if not part["acked"])
+def _unacknowledged(record: Record) -> list[str]:
+    return [name for name, part in record["participants"].items() if not part["acked"]]
 
 
 @tx.command("resolve")
@@ -451,12 +481,11 @@ def _outcome(record: Record) -> str | None:
 
 def _awaited(record: Record) -> list[str]:
     """Return the participants that must still vote or acknowledge, most failures first."""
-    step = record.get("step")
+    step = saga_hooks.current_step(record)
     failures = {}
-    for name, part in record["participants"].items():
-        retries = _retries(part)
-        pending = not (part["acked"] if record["decision"] else part["vote"])
-        if pending and (step in (None, name) or _has_turn(retries)):
+    for name in saga_hooks.whose_turn(record):
+        retries = _retries(record["participants"][name])
+        if step in (None, name) or _has_turn(retries):
             failures[name] = retries.get("attempts", 0)
     return sorted(failures, key=lambda name: (-failures[name], name != step))
 

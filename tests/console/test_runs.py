@@ -6,7 +6,7 @@ from playwright.sync_api import Locator, Page, expect
 from raftcoord.client import Client
 from raftcoord.testing import MemoryCluster
 from tests.console.helpers import Caller, Open, check_layout, sign_in, visit
-from tests.server.operations.saga_runs import Run
+from tests.server.operations.saga_runs import Run, RunWithHooks
 
 
 @pytest.fixture
@@ -120,3 +120,26 @@ def test_list_and_steps_show_the_error_of_the_current_function(
     other.fail("b")
     page.get_by_role("link", name="steps/order/2").click()
     expect(page.locator(".timeline > li.ill .name").first).to_have_text("b")
+
+
+@pytest.mark.parametrize("decision", RunWithHooks.HOOKS)
+def test_hook_is_shown_as_a_hook(
+    window: Open, raftcoord_cluster: MemoryCluster, raftcoord_client: Client, decision: str
+) -> None:
+    run = RunWithHooks(raftcoord_client)
+    page = visit(window(), raftcoord_cluster, "transactions?state=all")
+    row = page.get_by_role("row", name="steps/order/1")
+    expect(row).to_contain_text("at a")
+    hook = run.reach_hook(decision)
+    expect(row).to_contain_text(f"at {hook}")
+    run.send("failures", participant=hook, decision=decision, error="down")
+    expect(row).to_contain_text(f"{hook}: down")
+    page.get_by_role("link", name="steps/order/1").click()
+    item = page.locator(".timeline > li", has_text=hook)
+    expect(item).to_contain_text("failing")
+    expect(item).to_contain_text("hook failed")
+    expect(page.locator(".timeline")).to_contain_text("not called")
+    expect(open_dialog(page)).to_contain_text(f"by hand: {hook}")
+    run.send("failures", participant=hook, decision=decision, error="app.StepRefused: no address")
+    run.send("acks", participant=hook, decision=decision)
+    expect(item.locator("h3")).to_contain_text("refused")

@@ -126,9 +126,9 @@ PROBLEMS: Final = {
         " all errors"
     ),
     "step-overdue": (
-        "steps or undos that have been running for too long: {count}; the longest is {step} of"
-        " transaction {transaction} ({saga}), for {seconds} in {process}: repair what it waits for,"
-        " or stop that process so that another worker repeats it; if it needs so long, raise"
+        "steps, undos or hooks that have been running for too long: {count}; the longest is {step}"
+        " of transaction {transaction} ({saga}), for {seconds} in {process}: repair what it waits"
+        " for, or stop that process so that another worker repeats it; if it needs so long, raise"
         " health.max_step_age or the saga's attempt_timeout"
     ),
     "run-unattended": (

@@ -1,6 +1,6 @@
 """The run of a `Saga`, driven request by request."""
 
-from typing import Any
+from typing import Any, Final
 from urllib.parse import quote
 
 from raftcoord.client import Client
@@ -46,3 +46,22 @@ class Run:
         error = f"{'undo' if decision else 'step'} {step} is broken"
         for _ in range(times):
             self.send("failures", participant=step, decision=decision, error=error)
+
+
+class RunWithHooks(Run):
+    """A run with the step `a`, and a hook for each decision."""
+
+    HOOKS: Final = {"abort": "(on_abort) cancel", "commit": "(on_commit) ship"}
+
+    def __init__(self, client: Client) -> None:
+        super().__init__(client, "1", participants=[self.HOOKS["abort"], "a", self.HOOKS["commit"]])
+
+    def reach_hook(self, decision: str) -> str:
+        """Send all that precedes the hook of a decision, and return that hook."""
+        self.send("votes", participant=self.HOOKS["abort"], vote="commit")
+        self.send("votes", participant="a", vote=decision)
+        if decision == "commit":
+            self.send("votes", participant=self.HOOKS["commit"], vote="commit")
+            self.send("acks", participant=self.HOOKS["abort"])
+        self.send("acks", participant="a")
+        return self.HOOKS[decision]

@@ -16,7 +16,7 @@ from raftcoord.server.saga_names import FORGETTING
 from tests.client.harness import InspectedCluster
 from tests.memory import kept_entries
 from tests.server.operations.health_helpers import configure
-from tests.server.operations.saga_runs import DAY, Run
+from tests.server.operations.saga_runs import DAY, Run, RunWithHooks
 
 LIMIT = 300
 OVERDUE, UNATTENDED = "step-overdue", "run-unattended"
@@ -305,3 +305,23 @@ def test_node_keeps_nothing_about_finished_or_forgotten_runs(node: Node) -> None
         run.release()
     assert node.cluster.do(lambda server: kept_entries(server.gateway.saga_runs)) == 0
     assert node.after(3 * LIMIT) == {}
+
+
+# Hooks.
+
+
+def test_new_run_waits_at_its_first_step_and_not_at_a_hook(node: Node) -> None:
+    RunWithHooks(node.client)
+    assert node.after(LIMIT + 1)[UNATTENDED]["step"] == "a"
+
+
+@pytest.mark.parametrize("decision", RunWithHooks.HOOKS)
+def test_hook_that_waits_hangs_or_fails_is_reported(node: Node, decision: str) -> None:
+    run = RunWithHooks(node.client)
+    hook = run.reach_hook(decision)
+    assert node.after(LIMIT + 1)[UNATTENDED]["step"] == hook
+    run.take()
+    assert node.after(LIMIT + 1)[OVERDUE]["step"] == hook
+    run.fail(hook, decision, times=3)
+    assert f"at participant {hook}" in node.get("v1/cluster")
+    assert "\nraftcoord_transactions_failing 1" in node.get("metrics")

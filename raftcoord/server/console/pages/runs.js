@@ -14,6 +14,21 @@ const POLL_MS = 200;
 
 export const isUnfinished = (one) => one.undoing || ["open", "committed"].includes(one.state);
 
+/** Return the decision that a participant follows if it is a hook, as in `saga_hooks.py`. */
+export const hookOf = (name) => /^\(on_(commit|abort)\) /.exec(name)?.[1];
+
+/** Return the hooks that follow a run's decision, and have not ended. */
+export const unfinishedHooks = ({ decision, participants }) =>
+  Object.keys(participants).filter((name) => hookOf(name) === decision && !participants[name].acked);
+
+/** Return the step or hook that a run waits for. A hook's vote means nothing, and is skipped. */
+export function currentStep(one) {
+  const parts = Object.entries(one.participants).filter(([name]) => !hookOf(name));
+  if (one.decision)
+    return (parts.every(([, part]) => part.acked) && unfinishedHooks(one)[0]) || one.step;
+  return one.step && hookOf(one.step) ? parts.find(([, part]) => !part.vote)?.[0] : one.step;
+}
+
 /** Return the names that a run's lock can have; none for any other transaction. */
 export function lockNames({ id, key = "", ask: kind, decide, participants }) {
   const hasUrls = Object.values(participants).some((part) => part.callback);

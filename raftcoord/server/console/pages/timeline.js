@@ -4,6 +4,7 @@ import { h } from "../dom.js";
 import { ago, badge, full, json } from "../parts/cells.js";
 import { left } from "../state.js";
 import { duration, t } from "../texts.js";
+import { hookOf } from "./runs.js";
 
 /** Attempts that a node keeps per participant: `KEPT_ATTEMPTS` of `bounds.py`. */
 const KEPT = 8;
@@ -21,7 +22,12 @@ const LOOKS = {
   undone: ["↩", "idle"],
   "not-started": ["", "idle"],
   "no-vote": ["", "idle"],
+  "not-done": ["…", "warn"],
+  "not-called": ["", "idle"],
 };
+
+/** Start of the failure that a worker records before it acknowledges a hook that has refused. */
+const REFUSAL = /^[\w.]*\bStepRefused\b/;
 
 /** Render the participants in the order of `transaction.order`. */
 export function timeline(transaction, read) {
@@ -29,7 +35,9 @@ export function timeline(transaction, read) {
   let isReached = true;
   const items = transaction.order.map((name) => {
     const part = transaction.participants[name];
-    const status = statusOf(transaction, name, part, isReached);
+    const status = hookOf(name)
+      ? hookStatus(transaction, name, part)
+      : statusOf(transaction, name, part, isReached);
     if (isSaga && part.vote !== "commit") isReached = false;
     return step(name, part, status, lastError(transaction, part), read);
   });
@@ -50,6 +58,15 @@ function statusOf({ ask, state, decision, step: current }, name, part, isReached
   if (lastError({ decision }, part)) return "failing";
   if (name === current || callback?.active) return "current";
   return ask === "in_order" ? "not-started" : "no-vote";
+}
+
+/** Return the key of `LOOKS` for a hook, whose vote means nothing. */
+function hookStatus({ state, decision }, name, part) {
+  if (state === "lost") return "unknown";
+  if (!decision) return "not-started";
+  if (hookOf(name) !== decision) return "not-called";
+  if (part.acked) return REFUSAL.test(part.attempts?.at(-1)?.text ?? "") ? "refused" : "done";
+  return lastError({ decision }, part) ? "failing" : "not-done";
 }
 
 /** Return the error of the request that a participant keeps failing, if any. */
@@ -81,7 +98,7 @@ function step(name, part, status, error, read) {
       h(
         "ol",
         { class: "attempts" },
-        attempts.map((one) => attempt(one, read)),
+        attempts.map((one) => attempt(name, one, read)),
       ),
     callback?.active && h("p", null, retries(callback, read, "calling")),
     failure && h("p", null, retries(failure, read, "attempt-due")),
@@ -90,7 +107,8 @@ function step(name, part, status, error, read) {
   );
 }
 
-function attempt({ decision, ago: seconds, failed, ongoing, status, text }, read) {
+function attempt(name, { decision, ago: seconds, failed, ongoing, status, text }, read) {
+  const kind = hookOf(name) ? "hook" : (decision ?? "vote");
   const outcome = failed ? "attempt-failed" : ongoing ? "attempt-ongoing" : "attempt-done";
   return h(
     "li",
@@ -99,7 +117,7 @@ function attempt({ decision, ago: seconds, failed, ongoing, status, text }, read
     h(
       "span",
       { class: failed ? "refusal" : null },
-      t(outcome, { what: t(`attempt.${decision ?? "vote"}`) }),
+      t(outcome, { what: t(`attempt.${kind}`) }),
     ),
     h("code", { class: "name" }, [status && `HTTP ${status}`, text].filter(Boolean).join(" · ")),
   );

@@ -9,7 +9,15 @@ import { List, emptyState, example } from "../parts/lists.js";
 import { href, route, withQuery } from "../router.js";
 import { prefixFor, prefixesFor, state } from "../state.js";
 import { has, number, say, t } from "../texts.js";
-import { guarded, holderOf, isUnfinished, lockNames, worker } from "./runs.js";
+import {
+  currentStep,
+  guarded,
+  holderOf,
+  isUnfinished,
+  lockNames,
+  unfinishedHooks,
+  worker,
+} from "./runs.js";
 import { lastError, timeline } from "./timeline.js";
 import { namesIn } from "./values.js";
 
@@ -123,7 +131,8 @@ function progress(one) {
   const failing = parts.filter(([, part]) => lastError(one, part));
   const shown = failing.find(([name]) => name === one.step) ?? failing[0];
   if (shown) return line(`${shown[0]}: ${lastError(one, shown[1])}`, "refusal");
-  if (one.step && one.state !== "lost") return line(t("at-step", { name: one.step }));
+  const step = isUnfinished(one) ? currentStep(one) : one.step;
+  if (step && one.state !== "lost") return line(t("at-step", { name: step }));
   if (one.reason) return line(reasonOf(one), "quiet");
   if (one.state === "finished") return null;
   const done = parts.filter(([, part]) => (one.decision ? part.acked : part.vote)).length;
@@ -205,9 +214,10 @@ function button(one, what, verb, text = `${what}-text`) {
     return t(`${what}-done`, { id: name });
   };
   const needsLock = what === "forget" && isUnfinished(one) && lockNames(one).length > 0;
+  const hooks = what === "forget" ? unfinishedHooks(one).join(", ") : "";
   return action(t(what), name, whyNot(verb, "transactions", keyOrGid), () => ({
     title: t(`${what}-title`, { id: name }),
-    text: t(text),
+    text: hooks ? `${t(text)} ${t("forget-hooks", { hooks })}` : t(text),
     verb: t(what),
     ...(needsLock ? guarded(one, run) : { run }),
   }));

@@ -8,8 +8,10 @@ import asyncio
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from raftcoord.commands.saga_hooks import is_hook
 from raftcoord.machine.locks.events import SIMPLE_OWNER
 from raftcoord.machine.locks.grants import Grant
+from raftcoord.machine.transactions.records import Transaction
 from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.gateway.gateway import Gateway
 
@@ -54,7 +56,7 @@ class StalledRuns(NamedTuple):
     """Result of one survey.
 
     Attributes:
-        overdue: runs whose step or undo has been running for too long.
+        overdue: runs whose step, undo or hook has been running for too long.
         unattended: due runs that no worker takes.
     """
 
@@ -122,7 +124,7 @@ class _Survey:
             due, step = self._runs.due(number, record)
             if 0 < self._max_age < (age := self._age(due)):
                 waiting = self._waiting.setdefault(tuple(prefixes), Stalled())
-                waiting.add(StalledRun(age, number, prefixes[0], step))
+                waiting.add(StalledRun(age, number, prefixes[0], _awaited(record, step)))
             return
         saga = grant.name.removesuffix(str(number))
         step, began, due = self._runs.execution(number, record, grant)
@@ -145,6 +147,13 @@ class _Survey:
 
     def _age(self, time: int) -> float:
         return (self._now - time) / 1000
+
+
+def _awaited(record: Transaction, participant: str) -> str:
+    """Return what a due run waits for. For a new one that is a step, not a hook's vote."""
+    if record.decision is not None:
+        return participant
+    return next((name for name in record.missing() if not is_hook(name)), participant)
 
 
 def _owner(grant: Grant | None) -> str:
