@@ -1,4 +1,4 @@
-"""The fence and the step of docs/guides/databases.md. test_postgres.py runs the rest of it."""
+"""The fence of docs/guides/databases.md. test_postgres.py runs the rest of it."""
 
 from contextlib import closing
 from pathlib import Path
@@ -11,7 +11,7 @@ from raftcoord.testing import MemoryCluster
 from tests.contrib import mysql_server
 from tests.project.reader import examples
 
-FENCE, STEP, _ = examples("docs/guides/databases.md")
+FENCE, _ = examples("docs/guides/databases.md")
 
 
 def follow(cluster: MemoryCluster, fence: str) -> None:
@@ -20,7 +20,7 @@ def follow(cluster: MemoryCluster, fence: str) -> None:
 
     def run() -> None:
         try:
-            exec(fence.replace("localhost:8080", cluster.address) + STEP, names)
+            exec(fence.replace("localhost:8080", cluster.address), names)
         finally:
             names["client"].close()
 
@@ -33,7 +33,7 @@ def follow(cluster: MemoryCluster, fence: str) -> None:
         with pytest.raises(GuardFailed):
             run()
         cursor.execute("select pieces from parts")
-        assert cursor.fetchone() == (1,)
+        assert cursor.fetchone() == (3,)
 
 
 def test_sqlite(

@@ -28,6 +28,7 @@ from tests.project.reader import DOCS, blocks
 
 SETUP, SERVE, ORDER, RESPONSE, TEST, CHAOS = blocks("docs/guides/examples.md")[2:]
 DATABASES = ("postgresql", *mysql_server.KINDS, "sqlite")
+OTHER_DRIVERS = ("asyncmy", "PyMySQL", "aiosqlite")
 PAGE_URL = "postgresql+psycopg:///shop_test"
 WRONG_TOTAL = re.compile(r"^(stock|money): ", re.M)
 
@@ -45,8 +46,7 @@ class Shop:
         """Let `reserve`, `charge` and their undos do their work again when they repeat."""
         shutil.copy(Path(__file__).with_name("unsafe_steps.py"), self.folder)
         file = self.folder / "checkout.py"
-        code = file.read_text().replace("sql.async_step(", "unsafe_steps.async_step(")
-        file.write_text(f"import unsafe_steps\n{code}")
+        file.write_text(f"import unsafe_steps\n{file.read_text()}")
 
     @contextmanager
     def start(self, commands: str, **variables: str) -> Iterator[subprocess.Popen[str]]:
@@ -85,7 +85,7 @@ def installed(folder: Path) -> Iterator[dict[str, str]]:
     install, create_databases = SETUP.split("\n", 1)
     environment = Environment(folder)
     packages = install.replace("'", "").split()[2:]
-    environment.pip("install", str(environment.wheel), *packages, "asyncmy", "aiosqlite")
+    environment.pip("install", str(environment.wheel), *packages, *OTHER_DRIVERS)
     inherited = ("PYTHON", "PYTEST", "PG", "RAFTCOORD_", "DATABASE_URL", "TEST_DATABASE_URL")
     with closing(servers.Server()) as server:
         path = (folder / "bin", servers.programs(), os.environ["PATH"])

@@ -20,7 +20,8 @@ from tests.project.leftovers import unfinished
 from tests.project.reader import examples, run_example
 from tests.project.runner import ROOT
 
-SAGA, TRANSACTION = (examples(f"docs/guides/{name}.md")[0] for name in ("sagas", "transactions"))
+CHECKOUT, PAYMENTS, ORDERS = examples("docs/guides/sagas.md")
+TRANSACTION = examples("docs/guides/transactions.md")[0]
 POLLER, ASYNC_POLLER, RING = examples("docs/guides/rings.md")
 DIE_AFTER_CALL = """
 import os
@@ -32,18 +33,27 @@ def die_after_call(*arguments, real=owner.{method}):
 
 owner.{method} = die_after_call
 """
-DIE_AFTER_STEPS = """
-import contextlib, itertools, os
-from raftcoord.contrib import sql
+DIE_AFTER_FUNCTIONS = """
+import itertools, os
+from raftcoord.client.sagas import calls
 
-@contextlib.contextmanager
-def die_after_steps(*arguments, real=sql.step, numbers=itertools.count(1)):
-    with real(*arguments) as step:
-        yield step
-    if next(numbers) == {count}:
-        os._exit(0)
+async def die_after_functions(*arguments, real=calls.call, numbers=itertools.count(1)):
+    try:
+        return await real(*arguments)
+    finally:
+        if next(numbers) == {count}:
+            os._exit(0)
 
-sql.step = die_after_steps
+calls.call = die_after_functions
+"""
+LOSE_RESPONSES = """
+import payments
+
+def time_out(*arguments, real=payments.charge):
+    real(*arguments)
+    raise TimeoutError
+
+payments.charge = time_out
 """
 
 pytestmark = pytest.mark.usefixtures("in_empty_folder")
@@ -85,38 +95,49 @@ def column(database: str, query: str) -> list[Any]:
         return [value for (value,) in db.execute(query)]
 
 
-def stock_and_balance() -> list[int]:
-    return column("stock", "select pieces from stock") + column("bank", "select * from account")
+@pytest.fixture
+def saga_modules(in_empty_folder: None) -> None:
+    Path("checkout.py").write_text(CHECKOUT)
+    Path("payments.py").write_text(PAYMENTS)
 
 
+def stock_and_payments() -> list[Any]:
+    stock = column("store", "select pieces from stock")
+    return stock + column("provider", "select status from payments order by status")
+
+
+@pytest.mark.usefixtures("saga_modules")
 @pytest.mark.parametrize(
-    ("price", "steps", "at_crash", "at_end"),
-    [
-        pytest.param(120, 1, [3, 100], [5, 100], id="after the reservation"),
-        pytest.param(120, 4, [5, 100], [5, 100], id="after its undo"),
-        pytest.param(20, 2, [3, 80], [3, 80], id="after the charge"),
-    ],
+    "count",
+    range(1, 9),
+    ids=["reserve", "charge", "ship", "reserve 42", "decline", "refund", "release", "cancel"],
 )
-def test_saga_applies_each_step_once_despite_a_crash(
-    cluster: MemoryCluster, price: int, steps: int, at_crash: list[int], at_end: list[int]
+def test_saga_applies_each_function_once_despite_a_crash(
+    cluster: MemoryCluster, count: int
 ) -> None:
-    program = SAGA.replace('"price": 120', f'"price": {price}')
-    assert run(DIE_AFTER_STEPS.format(count=steps) + program, cluster) == []
-    assert stock_and_balance() == at_crash
+    assert run(DIE_AFTER_FUNCTIONS.format(count=count) + ORDERS, cluster) == []
     assert unfinished(cluster.address)
 
-    with cluster.client() as client:
-        definitions(program)["order"].work(client, once=True)
-    assert stock_and_balance() == at_end
+    assert run(ORDERS, cluster) == ["(41, 'shipped') (42, 'declined')"]
+    assert stock_and_payments() == [4, "charged", "refunded"]
     assert unfinished(cluster.address) == []
 
 
-def test_saga_charges_a_key_once_and_refuses_to_oversell(client: Client) -> None:
-    order = definitions(SAGA)["order"]
-    for _ in range(2):
-        order.run(client, {"pieces": 2, "price": 20}, key="42")
-    assert order.run(client, {"pieces": 4, "price": 20}).refused_by == "reserve"
-    assert stock_and_balance() == [3, 80]
+@pytest.mark.usefixtures("saga_modules")
+def test_saga_refunds_a_payment_whose_responses_are_lost(cluster: MemoryCluster) -> None:
+    run(LOSE_RESPONSES + ORDERS.replace("key=", "wait=0, key="), cluster)
+    assert stock_and_payments() == [3, "charged", "declined"]
+
+    cluster.advance(3_601)
+    assert run(ORDERS, cluster) == ["(41, 'timeout') (42, 'timeout')"]
+    assert stock_and_payments() == [5, "refunded", "refunded"]
+
+
+@pytest.mark.usefixtures("saga_modules")
+def test_saga_refuses_to_oversell(cluster: MemoryCluster) -> None:
+    output = run(ORDERS.replace("5 as pieces", "1 as pieces"), cluster)
+    assert output == ["(41, 'shipped') (42, 'sold out')"]
+    assert stock_and_payments() == [0, "charged"]
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from tests.project.leftovers import unfinished
 from tests.project.reader import DOCS, blocks
 
 PAGE = "docs/guides/sagas-in-production.md"
-SAGAS, VIEWS, WORKER, FASTAPI, RETIRED = blocks(PAGE)
+SAGAS, VIEWS, WORKER, RETIRED = blocks(PAGE)
 EXIT_TIME = 5
 """Seconds that the unit and the manifest allow after `--stop-timeout`."""
 SETTINGS = """
@@ -41,50 +41,11 @@ PLACE_ORDERS = """
 import django, django.core.management
 django.setup()
 django.core.management.call_command("migrate", run_syncdb=True)
-from django.db import connection
 from shop.models import Part
 from shop.views import place_order
-from raftcoord import Client
-from raftcoord.contrib import sql
 
 Part.objects.create(name="bolt", pieces=2)
 assert [place_order(None, "bolt").status_code for _ in range(3)] == [202] * 3
-with Client() as client:
-    assert len(sql.recover(client, connection)) == 3
-"""
-COROUTINES = """
-import asyncio, threading
-from raftcoord.client import Saga
-
-order, began, calls = Saga("order"), threading.Event(), []
-stops = []
-
-def note_stop(client, *, stop, work=order.work):
-    stops.append(stop)
-    return work(client, stop=stop)
-
-order.work = note_stop
-
-@order.step
-async def first(message):
-    began.set()
-    await stops[0].wait()
-    await asyncio.sleep(0.1)  # a lifespan that does not wait would cancel this
-    calls.append("first")
-
-@order.step
-async def second(message):
-    calls.append("second")
-"""
-STOP_DURING_STEP = """
-from fastapi.testclient import TestClient
-from main import app
-from sagas import began, calls
-
-with TestClient(app) as web:
-    assert web.put("/orders/42?part=bolt").status_code == 202
-    assert began.wait(60)
-print(*calls)
 """
 
 
@@ -97,7 +58,7 @@ def cluster() -> Iterator[MemoryCluster]:
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
     made = Environment(tmp_path_factory.mktemp("production"))
-    made.pip("install", str(made.wheel), "django", "fastapi", "httpx")
+    made.pip("install", str(made.wheel), "django")
     return made
 
 
@@ -118,7 +79,13 @@ def test_django_worker_finishes_the_runs_of_a_deployment_that_was_rolled_back(
     nodes = {"RAFTCOORD_NODES": cluster.address}
     project = {"PYTHONPATH": str(tmp_path), "DJANGO_SETTINGS_MODULE": "shop.settings"}
     environment.run("-c", PLACE_ORDERS, **nodes, **project)
-    assert len(unfinished(cluster.address)) == 3
+
+    def has_finished() -> bool:
+        with closing(sqlite3.connect(tmp_path / "shop.db", timeout=60)) as db:
+            is_relayed = not db.execute("select 1 from raftcoord_outbox").fetchall()
+        return is_relayed and not unfinished(cluster.address)
+
+    assert not has_finished()
 
     (shop / "sagas.py").write_text(SAGAS + RETIRED)
     path = {"PATH": f"{environment.folder / 'bin'}{os.pathsep}{os.defpath}"}
@@ -126,7 +93,7 @@ def test_django_worker_finishes_the_runs_of_a_deployment_that_was_rolled_back(
         ["env", *shlex.split(WORKER)], cwd=tmp_path, env=nodes | path, stdout=subprocess.PIPE
     ) as process:
         try:
-            wait_for(lambda: not unfinished(cluster.address), "the end of the runs")
+            wait_for(has_finished, "the end of the runs")
             process.terminate()
             output, _ = process.communicate(timeout=60)
         finally:
@@ -134,16 +101,6 @@ def test_django_worker_finishes_the_runs_of_a_deployment_that_was_rolled_back(
     assert (process.returncode, output.count(b"reserved")) == (0, 2)
     with closing(sqlite3.connect(tmp_path / "shop.db")) as db:
         assert db.execute("select pieces from shop_part").fetchall() == [(0,)]
-
-
-@pytest.mark.slow
-def test_fastapi_finishes_the_running_step_and_starts_no_other(
-    environment: Environment, cluster: MemoryCluster, tmp_path: Path
-) -> None:
-    (tmp_path / "main.py").write_text(FASTAPI)
-    (tmp_path / "sagas.py").write_text(COROUTINES)
-    variables = {"PYTHONPATH": str(tmp_path), "RAFTCOORD_NODES": cluster.address}
-    assert environment.run("-c", STOP_DURING_STEP, **variables) == "first\n"
 
 
 def test_the_unit_and_the_manifest_outwait_the_stop_timeout() -> None:

@@ -3,6 +3,7 @@
 An order moves 100 between two SQLite databases, which begin with 2,000 each.
 """
 
+import json
 import os
 import re
 import shlex
@@ -16,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from cluster.harness.waiting import wait_for
-from raftcoord.client import Saga
+from raftcoord.client import Message, Saga
 from raftcoord.client.options import TTL
 from raftcoord.testing import MemoryCluster
 from tests.cli.helpers import run
@@ -56,6 +57,11 @@ def book(message):
 
 for name in {[*CHANGES]}:
     order.step(book, name=name).undo(book)
+
+@order.on_commit
+def notify(message):
+    Path("sent-key").write_text(message.idempotency_key)
+    pass_fault("notify")
 """
 
 
@@ -74,6 +80,7 @@ class Incident:
         for name in CHANGES:
             order.step(print, name=name)
             self._execute(name, "create table account as select 2000 as balance")
+        order.on_commit(print, name="notify")
         self.client = cluster.client()
         self.run = order.start(self.client, key="42")
 
@@ -93,11 +100,11 @@ class Incident:
     def await_hang(self) -> None:
         wait_for((self._folder / "hanging").exists, "a function that hangs")
 
-    def await_failures(self, count: int) -> None:
+    def await_failures(self, count: int, name: str = "credit") -> None:
         def has_failed() -> bool:
             parts = self.client.transaction_state(self.run.id)["participants"]
             is_locked = self.client.lock(f"steps/order/{self.run.id}").locked()
-            return len(parts["credit"].get("attempts", ())) >= count and not is_locked
+            return len(parts[name].get("attempts", ())) >= count and not is_locked
 
         wait_for(has_failed, "a recorded failure")
 
@@ -162,11 +169,13 @@ class Incident:
         holder = rf"worker .*\(host .*, pid {self.worker.pid}\) has had this run for"
         self.expect_diagnosis(f"state +{state}", holder)
 
+    def saved_run(self) -> dict:
+        return json.loads((self._folder / "run-42.json").read_text())
+
     def undo_by_hand(self) -> list[str]:
         """Undo the steps that the runbook's query finds, and return their names."""
         (query,) = re.findall(r"```sql\n(.*?)```", (DOCS / PAGE).read_text(), re.S)
-        (number,) = re.findall(r"^id +(\d+)", (self._folder / "run-42.txt").read_text(), re.M)
-        query = query.replace("'orders'", "'test'").replace("17", number)
+        query = query.replace("'orders'", "'test'").replace("17", str(self.saved_run()["id"]))
         found = [name for database in CHANGES for (name,) in self._execute(database, query)]
         for name in found:
             self._execute(name, f"update account set balance = balance - {CHANGES[name]}")
@@ -207,6 +216,21 @@ def test_a_failing_undo_is_forgotten_beside_a_running_worker(incident: Incident)
     incident.follow(GIVE_UP, 2)
     assert incident.undo_by_hand() == ["credit"], "it has committed without a vote"
     assert incident.final_books() == UNDONE
+
+
+def test_a_failing_hook_is_forgotten_and_its_key_is_found(
+    incident: Incident, tmp_path: Path
+) -> None:
+    incident.inject("notify", "fail")
+    incident.start()
+    incident.await_failures(1, "(on_commit) notify")
+    incident.expect_diagnosis("state +committed", "last error .*partner is down", r"next try +\d")
+    incident.follow(FAILS, 1)
+    incident.await_failures(2, "(on_commit) notify")
+    incident.follow(GIVE_UP, 2)
+    message = Message("", 0, "(on_commit) notify", uid=incident.saved_run()["uid"])
+    assert message.idempotency_key == (tmp_path / "sent-key").read_text()
+    assert incident.final_books() == DONE
 
 
 def test_a_step_that_hangs_after_its_commit_takes_effect_once(incident: Incident) -> None:

@@ -45,18 +45,15 @@ def test_served_shop_responds_as_the_page_shows(shop: Shop) -> None:
     order = ORDER.replace("8000", port)
     with MemoryCluster() as cluster:
         with shop.start(SERVE.replace("8000", port), RAFTCOORD_NODES=cluster.address):
-            # On a slow machine, the first responses ask for a retry.
-            wait_for(lambda: '"status"' in shop.run(order)[1], "the outcome of the order")
+            wait_for(lambda: '"shipped"' in shop.run(order)[1], "the outcome of the order")
             assert shop.run(order) == (0, RESPONSE.strip())
 
 
 @pytest.mark.parametrize("kind", DATABASES)
 def test_own_tests_pass(shop: Shop, kind: str) -> None:
-    # A second run needs tokens above those of the first, which one database suffices to show.
     with database(kind) as url:
-        for _ in range(2 if kind == "postgresql" else 1):
-            status, output = shop.run(TEST, PYTEST_ADDOPTS="-W error --strict-config", **url)
-            assert status == 0, output
+        status, output = shop.run(TEST, PYTEST_ADDOPTS="-W error", **url)
+        assert status == 0, output
 
 
 def test_shop_passes_chaos(shop: Shop) -> None:
@@ -72,9 +69,9 @@ def test_check_fails_if_steps_are_unsafe_to_repeat(shop: Shop) -> None:
 
 
 def test_check_fails_if_no_order_went_through(shop: Shop) -> None:
-    reset, _ = CHAOS.splitlines()
+    reset, _ = CHAOS.split("raftcoord local chaos")
     with MemoryCluster() as cluster:
-        status, output = shop.run(f"{reset}; python check.py", RAFTCOORD_NODES=cluster.address)
+        status, output = shop.run(f"{reset}python check.py", RAFTCOORD_NODES=cluster.address)
     assert status == 1, output
-    assert "rich paid" in output
+    assert "rich shipped" in output
     assert not WRONG_TOTAL.search(output)

@@ -1,34 +1,26 @@
-"""A replacement for `sql.async_step` that makes the shop's steps unsafe to repeat.
+"""Makes the shop's steps unsafe to repeat, once it is imported.
 
 `Shop.make_unsafe` copies this file into the shop. The result is correct while no step repeats.
 """
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from types import SimpleNamespace
-from typing import Any, NoReturn
+from typing import Any
+from uuid import uuid4
 
-from sqlalchemy.ext.asyncio import AsyncSession
-
-from raftcoord.client import Message, StepRefused
+from raftcoord.client import Message
 from raftcoord.contrib import sql
 
 
-def refuse(reason: str) -> NoReturn:
-    raise StepRefused(reason)
+def without_record(self: sql.Database, function: Any) -> Any:
+    """Replace `Database._once`: commit a function's work at each call."""
+
+    async def call(message: Message) -> None:
+        is_undo = message.step_outcome is not None
+        if not is_undo or message.step_outcome == "done":
+            async with self._source.open() as db, db.begin():
+                await function(message, db)
+
+    return call
 
 
-@asynccontextmanager
-async def async_step(db: AsyncSession, message: Message) -> AsyncIterator[Any]:
-    # A repeated `record` would refuse itself as a duplicate, and leave its order pending. The check
-    # must fail because of stock or money instead.
-    if message.participant == "record":
-        async with sql.async_step(db, message) as step:
-            yield step
-    else:
-        async with db.begin():
-            yield SimpleNamespace(
-                do=message.decision is None,
-                undo=message.decision == "abort" and message.vote == "commit",
-                refuse=refuse,
-            )
+sql.Database._once = without_record
+Message.idempotency_key = property(lambda message: str(uuid4()))

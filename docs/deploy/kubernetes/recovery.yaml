@@ -1,4 +1,5 @@
 # Runs `raftcoord tx recover --follow` for one PostgreSQL database. Apply it in the nodes' namespace.
+# A database that `raftcoord worker` relays does not need it.
 # With access control, first store a credential with the rules that docs/reference/databases.md lists:
 #     raftcoord access credential recovery | kubectl create secret generic raftcoord-recovery --from-file credential=/dev/stdin
 apiVersion: apps/v1

@@ -1,5 +1,6 @@
 # Workers for your sagas. Enter your image and sagas, and apply it in your application's namespace,
 # which needs the label raftcoord-client=true.
+# They also relay and recover the database of each db=. Name any other with --database DSN.
 # With access control, first store a credential with the rules that docs/reference/sagas.md lists:
 #     raftcoord access credential worker | kubectl create secret generic raftcoord-worker --from-file credential=/dev/stdin
 apiVersion: apps/v1

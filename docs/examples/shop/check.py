@@ -1,49 +1,47 @@
 """The check for `raftcoord local chaos`: stock and money add up, and orders went through."""
 
 import asyncio
+import subprocess
 import sys
 import time
 from collections import Counter
 
 from sqlalchemy import select
 
-from checkout import Checkout, open_checkout
-from database import BALANCES, PIECES, PRICE, TEST_URL, Account, Order, Part
+from database import PIECES, Order, Part, Payment, engine, sessions
 
-OUTCOMES = {"rich paid", "poor cancelled"}
+OUTCOMES = {"rich shipped", "poor cancelled"}
 MIN_ORDERS = 5
 """Orders needed of each outcome, because the totals also add up in a shop that sells nothing."""
 
 
-async def finish_orders(checkout: Checkout) -> None:
-    """Finish the orders that the stopped copies have left, for up to 30 seconds."""
+async def await_orders() -> None:
+    """Wait for the orders that the stopped copies have left, for up to 30 seconds."""
     deadline = time.monotonic() + 30
     while time.monotonic() < deadline:
-        await checkout.saga.work(checkout.client, once=True)
-        async with checkout.sessions() as db:
+        async with sessions() as db:
             if not await db.scalar(select(Order).filter_by(status="pending")):
                 return
         await asyncio.sleep(0.2)
 
 
 async def find_problems() -> list[str]:
-    async with open_checkout(TEST_URL) as checkout:
-        await finish_orders(checkout)
-        async with checkout.sessions() as db:
-            orders = (await db.scalars(select(Order))).all()
-            accounts = (await db.scalars(select(Account))).all()
-            part = await db.get_one(Part, "bolt")
+    await await_orders()
+    async with sessions() as db:
+        orders = (await db.scalars(select(Order))).all()
+        payments = (await db.scalars(select(Payment).filter_by(status="charged"))).all()
+        part = await db.get_one(Part, "bolt")
+    await engine.dispose()
 
     problems = []
-    paid = [order for order in orders if order.status == "paid"]
-    sold = sum(order.pieces for order in paid)
+    shipped = [order for order in orders if order.status == "shipped"]
+    sold = sum(order.pieces for order in shipped)
     if PIECES - part.pieces != sold:
         problems.append(f"stock: {PIECES - part.pieces} pieces are gone, but {sold} were sold")
-    for account in accounts:
-        charged = BALANCES[account.name] - account.balance
-        due = sum(PRICE * order.pieces for order in paid if order.account == account.name)
-        if charged != due:
-            problems.append(f"money: {account.name} was charged {charged} for orders of {due}")
+    charged = sum(payment.amount for payment in payments)
+    due = sum(order.total for order in shipped)
+    if charged != due:
+        problems.append(f"money: {charged} was charged for orders of {due}")
 
     outcomes = Counter(f"{order.account} {order.status}" for order in orders)
     print("orders:", dict(outcomes))
@@ -53,4 +51,8 @@ async def find_problems() -> list[str]:
 
 
 if __name__ == "__main__":
-    sys.exit("\n".join(asyncio.run(find_problems())) or 0)
+    with subprocess.Popen(["raftcoord", "worker", "checkout:checkout"]) as worker:
+        try:
+            sys.exit("\n".join(asyncio.run(find_problems())) or 0)
+        finally:
+            worker.terminate()

@@ -1,26 +1,21 @@
-"""The shop's database. `python database.py URL` replaces its tables with the sample data."""
+"""The database in DATABASE_URL. `python database.py` replaces its tables with the sample data."""
 
 import asyncio
 import os
-import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
-from sqlalchemy import BigInteger, Dialect, String, TypeDecorator, make_url, text
-from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
+from sqlalchemy import BigInteger, Dialect, String, Text, TypeDecorator, make_url, text
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from raftcoord.contrib import sql
 
-# Tests and chaos runs need a database of their own. They delete the tables, and their fencing
-# tokens are so high that the database would reject those of a regular cluster afterwards.
-TEST_URL = os.environ.get("TEST_DATABASE_URL", "postgresql+psycopg:///shop_test")
+URL = make_url(os.environ["DATABASE_URL"])
 
 TTL = 3
-"""Seconds until another process takes over the locks and orders of a dead or frozen one."""
+"""Seconds until another process takes over the orders of a dead or frozen one."""
 
 # A process that freezes in a transaction keeps its row locks, unless the server disconnects it.
 CONNECT_ARGS: dict[str, dict[str, Any]] = {
@@ -33,7 +28,12 @@ CONNECT_ARGS: dict[str, dict[str, Any]] = {
 
 PRICE = Decimal("10.10")
 PIECES = 100_000
-BALANCES = {"rich": Decimal("1000000.00"), "poor": Decimal("5.00")}
+
+# wait_timeout also closes the pool's idle connections, which the ping replaces.
+engine = create_async_engine(
+    URL, connect_args=CONNECT_ARGS[URL.get_backend_name()], pool_pre_ping=True
+)
+sessions = async_sessionmaker(engine, expire_on_commit=False)
 
 
 class Money(TypeDecorator[Decimal]):
@@ -62,12 +62,6 @@ class Part(Base):
     pieces: Mapped[int]
 
 
-class Account(Base):
-    __tablename__ = "shop_accounts"
-    name: Mapped[str] = mapped_column(primary_key=True)
-    balance: Mapped[Decimal]
-
-
 class Order(Base):
     __tablename__ = "shop_orders"
     id: Mapped[UUID] = mapped_column(primary_key=True)
@@ -75,34 +69,32 @@ class Order(Base):
     part: Mapped[str]
     pieces: Mapped[int]
     total: Mapped[Decimal]
-    status: Mapped[str] = mapped_column(default="pending")  # then "paid" or "cancelled"
+    status: Mapped[str] = mapped_column(default="pending")  # then "shipped" or "cancelled"
+    reason: Mapped[str | None] = mapped_column(Text)
 
 
-@asynccontextmanager
-async def open_engine(url: str) -> AsyncIterator[AsyncEngine]:
-    """Connect to PostgreSQL, MySQL, MariaDB or SQLite."""
-    arguments = CONNECT_ARGS[make_url(url).get_backend_name()]
-    # wait_timeout also closes the pool's idle connections, which the ping replaces.
-    engine = create_async_engine(url, connect_args=arguments, pool_pre_ping=True)
-    try:
-        yield engine
-    finally:
-        await engine.dispose()
+class Payment(Base):
+    """A record of the simulated provider."""
+
+    __tablename__ = "provider_payments"
+    key: Mapped[str] = mapped_column(primary_key=True)
+    status: Mapped[str]  # "charged", "declined" or "refunded"
+    account: Mapped[str] = mapped_column(default="")
+    amount: Mapped[Decimal] = mapped_column(default=Decimal(0))
 
 
-async def reset(url: str) -> None:
-    """Replace the shop's tables with one part, two accounts and no orders."""
-    async with open_engine(url) as engine:
-        async with engine.begin() as connection:
-            if engine.name == "sqlite":  # otherwise a writer also blocks the readers
-                await connection.execute(text("pragma journal_mode = wal"))
-            await sql.async_setup(connection)
-            await connection.run_sync(Base.metadata.drop_all)
-            await connection.run_sync(Base.metadata.create_all)
-        async with AsyncSession(engine) as db, db.begin():
-            db.add(Part(name="bolt", price=PRICE, pieces=PIECES))
-            db.add_all(Account(name=name, balance=balance) for name, balance in BALANCES.items())
+async def reset() -> None:
+    """Replace the tables with one part, no orders and no payments."""
+    async with engine.begin() as connection:
+        if engine.name == "sqlite":  # otherwise a writer also blocks the readers
+            await connection.execute(text("pragma journal_mode = wal"))
+        await sql.async_setup(connection)
+        await connection.run_sync(Base.metadata.drop_all)
+        await connection.run_sync(Base.metadata.create_all)
+    async with sessions.begin() as db:
+        db.add(Part(name="bolt", price=PRICE, pieces=PIECES))
+    await engine.dispose()
 
 
 if __name__ == "__main__":
-    asyncio.run(reset(sys.argv[1]))
+    asyncio.run(reset())

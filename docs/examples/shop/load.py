@@ -1,57 +1,61 @@
-"""One copy of the shop for `raftcoord local chaos`, with customers that keep ordering."""
+"""One copy of the shop for `raftcoord local chaos`: a worker, and customers that keep ordering."""
 
 import asyncio
-import os
 import random
-from collections.abc import Awaitable, Callable
-from functools import wraps
+import subprocess
 from uuid import uuid4
 
 import httpx
+from sqlalchemy.ext.asyncio import AsyncSession
 
-from checkout import Checkout
-from database import BALANCES, TEST_URL
-from main import app, lifespan
-from raftcoord.client import Message
+from checkout import checkout
+from main import app
 
-Step = Callable[[Checkout, Message], Awaitable[None]]
+__all__ = ["checkout"]  # the worker imports it from here, and so gets the pauses
 
-PAUSES = {1: 0, 2: 0, 3: 1, 4: 2, 5: 3}
-"""Seconds that a step waits after its commit, by the pieces of its order.
+CUSTOMERS = 5
+PAUSES = [0, 0, 0.5, 1]
+"""Seconds for which a step may wait after its commit.
 
 A step repeats only after a fault between its commit and its vote, which are otherwise milliseconds
-apart. The orders without a pause keep the lock on the stock busy.
+apart.
 """
 
 
-def with_pause(step: Step) -> Step:
-    @wraps(step)
-    async def paused(checkout: Checkout, message: Message) -> None:
-        await step(checkout, message)
-        await asyncio.sleep(PAUSES[message.meta["pieces"]])
+def pause_after_each_session() -> None:
+    close = AsyncSession.close
 
-    return paused
+    async def close_and_pause(self: AsyncSession) -> None:
+        await close(self)
+        await asyncio.sleep(random.choice(PAUSES))
+
+    AsyncSession.close = close_and_pause  # type: ignore[method-assign]
 
 
-async def keep_ordering(web: httpx.AsyncClient, pieces: int) -> None:
+async def keep_ordering(web: httpx.AsyncClient) -> None:
     while True:
         path = f"/orders/{uuid4()}"
-        order = {"account": random.choice(list(BALANCES)), "part": "bolt", "pieces": pieces}
-        response = await web.put(path, json=order)
-        while response.status_code == 503:
-            await asyncio.sleep(0.1)
+        account = random.choice(["rich", "poor"])
+        order = {"account": account, "part": "bolt", "pieces": random.randint(1, 5)}
+        while True:
             response = await web.put(path, json=order)
-        response.raise_for_status()
+            if response.status_code != 500 and response.json()["status"] != "pending":
+                break
+            await asyncio.sleep(0.3)
 
 
 async def main() -> None:
-    os.environ["DATABASE_URL"] = TEST_URL
-    for name in ("reserve", "charge"):
-        setattr(Checkout, name, with_pause(getattr(Checkout, name)))
-    web = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop")
-    async with lifespan(app), web:
-        await asyncio.gather(*(keep_ordering(web, pieces) for pieces in PAUSES))
+    # A freeze can cost a request its database connection. The response is then 500.
+    transport = httpx.ASGITransport(app, raise_app_exceptions=False)
+    async with httpx.AsyncClient(transport=transport, base_url="http://shop") as web:
+        await asyncio.gather(*(keep_ordering(web) for _ in range(CUSTOMERS)))
 
 
 if __name__ == "__main__":
-    asyncio.run(main())
+    with subprocess.Popen(["raftcoord", "worker", "load:checkout"]) as worker:
+        try:
+            asyncio.run(main())
+        finally:
+            worker.terminate()
+else:
+    pause_after_each_session()

@@ -1,22 +1,17 @@
-"""The shop's web API. Serve it with `DATABASE_URL=… uvicorn main:app`, in any number of copies."""
+"""The shop's web API. Serve it with `uvicorn main:app`, in any number of copies."""
 
-import asyncio
-import os
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from uuid import UUID
 
 from fastapi import FastAPI, HTTPException
 from pydantic import BaseModel, Field
 
-from checkout import Checkout, open_checkout
-from database import Order
-from raftcoord.client import OutcomeUnknown, TransactionExists, Unavailable
+from checkout import checkout
+from database import Order, Part, sessions
+from raftcoord.contrib import sql
 
-NAME = r"^[a-z0-9-]{1,40}$"  # valid in a lock's name and in every database
-WAIT = 5  # seconds for which a request waits for its order's outcome
-RETRY = "the outcome is not known yet; repeat the request with the same id"
-CONFLICT = "this id belongs to a different order; choose a new id"
+NAME = r"^[a-z0-9-]{1,40}$"  # valid in every database
+
+app = FastAPI()
 
 
 class NewOrder(BaseModel):
@@ -25,41 +20,21 @@ class NewOrder(BaseModel):
     pieces: int = Field(gt=0, le=1_000_000)
 
 
-@asynccontextmanager
-async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    async with open_checkout(os.environ["DATABASE_URL"]) as checkout, asyncio.TaskGroup() as tasks:
-        app.state.checkout = checkout
-        stop = asyncio.Event()
-        tasks.create_task(checkout.saga.work(checkout.client, stop=stop))
-        yield
-        stop.set()  # the task group waits for the running steps; other copies continue the orders
-
-
-app = FastAPI(lifespan=lifespan)
-
-
 @app.put("/orders/{order_id}")
-async def place_order(order_id: UUID, new: NewOrder) -> dict[str, str]:
-    """Place an order, and return its outcome. The caller chooses the id, so a retry is safe."""
-    checkout: Checkout = app.state.checkout
-    meta = {"id": str(order_id), **new.model_dump()}
-    try:
-        # The workers run the steps, so a slow step cannot delay the response beyond WAIT.
-        run = await checkout.saga.start(checkout.client, meta, key=str(order_id))
-        await run.wait(WAIT, until="finished")
-    except TransactionExists as error:
-        raise HTTPException(409, CONFLICT) from error
-    except (Unavailable, OutcomeUnknown) as error:
-        raise HTTPException(503, RETRY) from error
-    if not run.finished:
-        raise HTTPException(503, RETRY)
+async def place_order(order_id: UUID, new: NewOrder) -> dict[str, str | None]:
+    """Place an order, and return its status. The caller chooses the id, so a retry is safe.
 
-    # The row has the outcome, because `run` may be a duplicate that `record` has refused.
-    async with checkout.sessions() as db:
+    Of two concurrent requests with a new id, one fails on the primary key, and starts no run.
+    """
+    async with sessions.begin() as db:
         order = await db.get(Order, order_id)
-    if order is None:
-        reason = run.results.get("record", run.reason)
-        raise HTTPException(422, f"the order was not accepted: {reason}")
+        if order is None:
+            part = await db.get(Part, new.part)
+            if part is None:
+                raise HTTPException(422, "unknown part")
+            order = Order(id=order_id, total=part.price * new.pieces, **new.model_dump())
+            db.add(order)
+            await sql.async_saga(db, checkout, meta={"order": str(order_id)})
     if (order.account, order.part, order.pieces) != (new.account, new.part, new.pieces):
-        raise HTTPException(409, CONFLICT)
-    return {"status": order.status, "total": str(order.total)}
+        raise HTTPException(409, "this id belongs to a different order; choose a new id")
+    return {"status": order.status, "total": str(order.total), "reason": order.reason}

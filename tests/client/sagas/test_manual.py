@@ -1,4 +1,4 @@
-"""The examples of the saga guide and reference run as one program, given `--callbacks`."""
+"""The examples of web-sagas.md and of the reference run as one program, given `--callbacks`."""
 
 import re
 import sqlite3
@@ -17,14 +17,14 @@ from tests.project.leftovers import unfinished
 from tests.project.reader import examples, run_example
 from tests.project.runner import ROOT
 
-GUIDE = "docs/guides/sagas.md"
+GUIDE = "docs/guides/web-sagas.md"
 REFERENCE = "docs/reference/sagas.md"
 
 
 def check_examples(port: int, folder: Path) -> None:
     code = "\n".join(examples(GUIDE) + examples(REFERENCE))
     output = run_example(code.replace(".cluster/", f"{folder}/"), port, folder=folder)
-    assert output == ["abort by charge", "abort by car"]
+    assert output == ["abort by car"]
     with closing(sqlite3.connect(folder / "trips.db")) as db:
         booked = [item for (item,) in db.execute("select item from bookings order by item")]
     # The guide's hotel is undone. The reference's examples all commit, one of them with a hotel.
