@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from raftcoord.commands.saga_hooks import is_hook, is_hook_of, next_to_apply
+from raftcoord.saga_hooks import is_hook, is_hook_of, next_to_apply
 
 Record = Mapping[str, Any]
 _REFUSAL: Final = re.compile(r"[\w.]*\bStepRefused\b")

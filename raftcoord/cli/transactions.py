@@ -33,7 +33,6 @@ from raftcoord.cli.durations import short_duration
 from raftcoord.cli.prefixes import narrow, readable_entries, readable_prefixes
 from raftcoord.client import Client
 from raftcoord.client.extensions import each_page, request, request_in_background, run_in_background
-from raftcoord.commands.saga_hooks import is_hook
 from raftcoord.errors import (
     Forgotten,
     Malformed,
@@ -43,6 +42,7 @@ from raftcoord.errors import (
     UnknownTransaction,
     printable,
 )
+from raftcoord.saga_hooks import is_hook
 
 Record = dict[str, Any]
 """Transaction as returned by the HTTP API."""

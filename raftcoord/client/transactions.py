@@ -29,7 +29,6 @@ from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.stream import Response
-from raftcoord.commands.saga_hooks import is_hook_of
 from raftcoord.errors import (
     Forgotten,
     Malformed,
@@ -40,6 +39,7 @@ from raftcoord.errors import (
     VotesMissing,
 )
 from raftcoord.results import Attempt, TransactionState
+from raftcoord.saga_hooks import is_hook_of
 
 MAX_POLL: Final = 60.0
 """Seconds that one request waits for a decision."""

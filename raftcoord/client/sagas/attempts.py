@@ -44,7 +44,6 @@ from raftcoord.client.transactions import (
     has_reached,
     result_fields,
 )
-from raftcoord.commands.saga_hooks import calls_function, is_hook, is_hook_of
 from raftcoord.errors import (
     Forgotten,
     LimitReached,
@@ -53,6 +52,7 @@ from raftcoord.errors import (
     TransactionDecided,
     VoteConflict,
 )
+from raftcoord.saga_hooks import calls_function, is_hook, is_hook_of
 
 SLOW_UNDO: Final = 1.0
 """Seconds after which an undo may have been forgotten meanwhile. Checking that costs a request."""
@@ -285,7 +285,8 @@ class Attempts:
                 await self._report(saga, name, error, backoff)
                 return False
             _log.warning("%s of %s has refused: %r", subject, message.key, error.result)
-            await self._record_failure(saga, name, _summary(error))  # it must precede the ack
+            # `tx show` knows a refusal by this class's name. The record must precede the ack.
+            await self._record_failure(saga, name, _summary(StepRefused(error.result)))
         return True
 
     async def _call(

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.clock import now
-from raftcoord.commands.saga_hooks import calls_function, is_hook, is_hook_of, next_to_apply
+from raftcoord.saga_hooks import calls_function, is_hook, is_hook_of, next_to_apply
 
 MIN_BACKOFF, MAX_BACKOFF = 1.0, 300.0
 """Default bounds of the delay in seconds, as for the leader's requests."""

@@ -11,7 +11,7 @@ from raftcoord.client.runtime.clock import now
 from raftcoord.client.sagas.adapters import AsyncAdapter, BlockingAdapter, StepFunction
 from raftcoord.client.sagas.functions import SagaStep, StepRefused
 from raftcoord.client.sagas.messages import Message
-from raftcoord.commands.saga_hooks import is_hook
+from raftcoord.saga_hooks import is_hook
 
 Around = Callable[[Message], AbstractContextManager[object]]
 Adapter = BlockingAdapter | AsyncAdapter

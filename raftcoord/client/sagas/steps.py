@@ -33,8 +33,8 @@ from raftcoord.client.sagas.worker import NewRun, SagaWorker
 from raftcoord.client.sync.client import Client
 from raftcoord.client.sync.transactions import TrackedTransaction
 from raftcoord.client.transactions import SAGA_TIMEOUT
-from raftcoord.commands.saga_hooks import ON_ABORT, ON_COMMIT, is_hook, is_hook_of
 from raftcoord.errors import Malformed
+from raftcoord.saga_hooks import ON_ABORT, ON_COMMIT, is_hook, is_hook_of
 
 
 class Saga:

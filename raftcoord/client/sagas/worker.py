@@ -32,10 +32,10 @@ from raftcoord.client.transactions import (
     has_reached,
 )
 from raftcoord.client.transport.retries import is_transient
-from raftcoord.commands.saga_hooks import is_hook_of
 from raftcoord.errors import (
     RaftcoordError,
 )
+from raftcoord.saga_hooks import is_hook_of
 
 POLL: Final = 1.0
 """Seconds between searches for unfinished sagas, and between attempts to lock one."""

@@ -15,10 +15,10 @@ from raftcoord.client import Client, Message, Misused, StepRefused
 from raftcoord.client.runtime.callables import display_name, ensure_finished, is_coroutine_function
 from raftcoord.client.sagas.adapters import StepFunction
 from raftcoord.client.sagas.functions import Function, StepDatabase
-from raftcoord.commands.saga_hooks import is_hook
 from raftcoord.contrib.sql.recovery import recover
 from raftcoord.contrib.sql.sources import async_connected, connected, source_of
 from raftcoord.contrib.sql.steps import Step, async_step, refusing, step
+from raftcoord.saga_hooks import is_hook
 
 
 class Database(StepDatabase):

@@ -139,8 +139,8 @@ def saga(
             options, and its steps run in its workers.
         meta: as for `Client.saga`. For a `Saga`, it is the `data` of `Saga.run`.
         key: only with a `Saga`: as for `Saga.run`. The returned key is the whole one, such as
-            "steps/refund/41". If the key names a run with other data, the row is `rejected`
-            until you delete it.
+            "steps/refund/41". If the key already names a run, nothing begins: the row is a
+            `duplicate`, or with other data `rejected` until you delete it.
         timeout: as for `Client.saga`. It counts from the time at which the saga begins.
         retention: as for `Client.saga`, but at least 600 seconds.
         **options: see `StepOptions`.

@@ -16,13 +16,13 @@ from raftcoord import arguments
 from raftcoord.client import Message, Misused, StepRefused
 from raftcoord.client.json_values import warn_of_result
 from raftcoord.client.sagas import refusals
-from raftcoord.commands.saga_hooks import is_hook
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import entered, scope
 from raftcoord.contrib.sql.operations.driver import Barrier, Discard, Driver
 from raftcoord.contrib.sql.orms.state import Sessions, check_autocommit, savepoint, transaction
 from raftcoord.contrib.sql.outbox import KEY_MARK, as_stored, to_json_value
 from raftcoord.contrib.sql.responses import StepResponse
+from raftcoord.saga_hooks import is_hook
 
 _TRANSITIONS: Final = {
     ("do", "new"): ("done", True),

@@ -260,8 +260,8 @@ class HealthConfig:
     )
     max_step_age: float = _key(
         "seconds",
-        "report a Saga's step or undo that runs, or is due and waits for a worker, for longer than"
-        " this; 0 disables it",
+        "report a Saga's step, undo or hook that runs, or is due and waits for a worker, for longer"
+        " than this; 0 disables it",
         300,
         high=31_536_000,
     )

@@ -13,12 +13,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from raftcoord.commands.saga_hooks import next_to_apply
 from raftcoord.machine.events import Event
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.machine import PRIORITY_GRACE, Machine
 from raftcoord.machine.transactions.options import DEFAULTS
 from raftcoord.machine.transactions.records import Transaction
+from raftcoord.saga_hooks import next_to_apply
 from raftcoord.server.retries import MIN_BACKOFF, Backoff
 from raftcoord.server.saga_names import FORGETTING, saga_prefixes
 

@@ -8,11 +8,11 @@ import asyncio
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from raftcoord.commands.saga_hooks import is_hook
 from raftcoord.machine.locks.events import SIMPLE_OWNER
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.transactions.records import Transaction
 from raftcoord.machine.transactions.table import LISTED
+from raftcoord.saga_hooks import is_hook
 from raftcoord.server.gateway.gateway import Gateway
 
 RUNS_PER_BATCH: Final = 500

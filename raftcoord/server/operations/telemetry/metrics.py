@@ -374,8 +374,8 @@ def _callbacks(context: MetricSources, failures: Failures) -> Iterator[Metric]:
 def _sagas(runs: StalledRuns) -> Iterator[Metric]:
     yield _gauge(
         "saga_steps_overdue",
-        "Steps and undos of a `Saga` that have run for longer than `health.max_step_age` or their"
-        " `attempt_timeout`",
+        "Steps, undos and hooks of a `Saga` that have run for longer than `health.max_step_age` or"
+        " their `attempt_timeout`",
         runs.overdue.count,
     )
     yield _gauge(

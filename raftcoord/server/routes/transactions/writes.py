@@ -21,13 +21,13 @@ from raftcoord.commands import (
     Vote,
     VoteTransaction,
 )
-from raftcoord.commands.saga_hooks import is_hook, is_hook_of
 from raftcoord.errors import (
     Forgotten,
     Malformed,
     TransactionDecided,
 )
 from raftcoord.machine.transactions import errors
+from raftcoord.saga_hooks import is_hook, is_hook_of
 from raftcoord.server.context import (
     AppContext,
     to_response,
