@@ -16,6 +16,8 @@ _RISING_TOKENS = "raftcoord_rising_tokens"
 _ONE_CLUSTER = "raftcoord_one_cluster"
 _SOURCE = "raftcoord-cluster-source"
 """Name of the registered object whose `cluster` serves the fixture, if a setting is on."""
+_EARLIER_TRANSACTIONS = pytest.StashKey[int]()
+"""The highest id that the shared cluster had issued when a test began."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -53,7 +55,22 @@ def _apply_settings(config: pytest.Config) -> None:
     if has_one_cluster:
         source = OneCluster(source.cluster if has_rising_tokens else MemoryCluster)
         config.add_cleanup(source.close)
+        with source.cluster() as cluster:
+            config.pluginmanager.register(_TestStarts(cluster))
     config.pluginmanager.register(source, _SOURCE)
+
+
+class _TestStarts:
+    """A plugin that lets `raftcoord_work` tell a test's runs from those of earlier tests."""
+
+    def __init__(self, cluster: MemoryCluster) -> None:
+        self._cluster = cluster
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_setup(self, item: pytest.Item) -> None:
+        """Note the last transaction before any of the test's fixtures can start a run."""
+        counters = self._cluster._server.machine._store.counters
+        item.stash[_EARLIER_TRANSACTIONS] = counters.get("transaction", 0)
 
 
 @pytest.fixture
@@ -87,16 +104,20 @@ def raftcoord_client(raftcoord_cluster: MemoryCluster) -> Iterator[Client]:
 
 @pytest.fixture
 def raftcoord_work(
-    raftcoord_cluster: MemoryCluster, raftcoord_client: Client
+    request: pytest.FixtureRequest, raftcoord_cluster: MemoryCluster, raftcoord_client: Client
 ) -> Iterator[Callable[..., Any]]:
     """Provide a function that does one pass of `raftcoord worker`, as in `raftcoord_work(order)`.
 
     It takes `Saga`s, and relays the outboxes of their `db=` functions and of each further
     `sql.Database` among its arguments. With `relay=False`, it relays only the latter. It then
-    attempts each unfinished run once, as `Saga.work(once=True)` does. Call it again to retry a
-    failed function. In an asynchronous test, await the call.
+    attempts each unfinished run once, one run at a time. A function that fails is logged, and the
+    next call retries it. In an asynchronous test, await the call.
+
+    With `raftcoord_one_cluster`, it first forgets the runs of these sagas that earlier tests have
+    left unfinished. It does relay the rows that earlier tests have left in an outbox.
     """
     from raftcoord.testing.saga_work import SagaWork
 
-    with closing(SagaWork(raftcoord_cluster, raftcoord_client)) as work:
+    earlier = request.node.stash.get(_EARLIER_TRANSACTIONS, 0)
+    with closing(SagaWork(raftcoord_cluster, raftcoord_client, last_earlier=earlier)) as work:
         yield work

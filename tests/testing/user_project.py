@@ -14,11 +14,14 @@ from raftcoord.testing import MemoryCluster
 from tests.project.runner import ROOT
 
 
-def run_pytest(folder: Path, *args: str, is_installed: bool = True, **variables: str) -> str:
-    """Return the output of pytest. Fails unless all tests pass.
+def run_pytest(
+    folder: Path, *args: str, is_installed: bool = True, status: int = 0, **variables: str
+) -> str:
+    """Return the output of pytest.
 
     Args:
         is_installed: whether pytest loads raftcoord's plugin at its start. It loads no other.
+        status: the exit status that it must have; 0 if all tests pass.
     """
     environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(ROOT)}
     plugins = ["-p", "raftcoord.testing.plugin"] if is_installed else []
@@ -30,7 +33,7 @@ def run_pytest(folder: Path, *args: str, is_installed: bool = True, **variables:
         text=True,
         timeout=120,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == status, done.stdout + done.stderr
     return done.stdout + done.stderr
 
 
