@@ -29,6 +29,7 @@ PACKAGES = {
     "mysql.connector": ("mysql-connector-python",),
     "MySQLdb": ("mysqlclient",),
     "psycopg_pool": ("psycopg-pool",),
+    "sentry_sdk": ("sentry-sdk",),
 }
 """The packages that each module needs beyond `.venv`."""
 
