@@ -1,18 +1,24 @@
-"""Runs a Django shop's sagas while its workers are deployed and its database restarts.
+"""Runs a Django shop's sagas while its workers are deployed and killed, and its database restarts.
 
-    python -m tests.contrib.deploying --runs 5000 --deployments 10
+    python -m tests.contrib.deploying --runs 2000 --deployments 2 --kills 10
 
-Orders reach two workers through the outbox. A deployment replaces both workers, one after the
-other. All deployments fall into the first half of the runs, because a new process would hide a leak
-or a broken pool. The last two workers then live through the database's restart and the second half.
+Each order must end shipped and charged once, or cancelled with its reason and not charged. Its
+number determines its fate; see `django_shop.kind_of`. Only two `raftcoord worker`s run beside the
+web server and the payment provider.
 
-A step takes only milliseconds. Every other stop, and the restart, is therefore aimed: a table lock
-keeps the steps running until the next worker has started, or the database is down.
+A deployment replaces a worker, the web server, and then the other worker. The first one adds a
+hook, so a worker meets runs with a hook that it lacks. All deployments and kills fall into the
+first half of the runs, because a new process would hide a leak or a broken pool. The last two
+workers then live through the database's restart and the second half.
+
+A step takes only milliseconds. Every other stop, each kill and the restart are therefore aimed: a
+table lock keeps the steps running, or the provider withholds its responses after it has charged.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import re
 import signal
@@ -22,18 +28,21 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from itertools import permutations
+from operator import itemgetter
 from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
 
 from cluster.harness.child import Child, Helper
 from cluster.harness.waiting import PATIENCE, wait_for
-from raftcoord.client import Client
+from raftcoord.client import Client, extensions
 from raftcoord.contrib import sql
 from tests.client.harness import listed_transactions
 from tests.cluster.harness import real_cluster
 from tests.contrib import packages, servers
-from tests.contrib.django_shop import CUSTOMERS, ITEMS, POOL_SIZE, PRICE, REVENUE, refusing_step
+from tests.contrib.django_shop import PARTS, POOL_SIZE, SOLD_OUT_PART, kind_of
 from tests.project.constraints import all_pins, write_constraints
 from tests.project.runner import ROOT
 
@@ -45,12 +54,15 @@ PERIODS = 5
 """Parts of the second half. The first one, with the restart, is the warm-up."""
 MAX_GROWTH = 2.0
 """MiB by which a process may grow after the warm-up."""
-ENTRIES = {
-    None: ["reserve", "charge", "ship"],
-    "charge": ["reserve", "undo-reserve"],
-    "ship": ["reserve", "charge", "undo-charge", "undo-reserve"],
+REASONS = {
+    "declined": "declined",
+    "sold out": "sold out",
+    "silent": "attempts",
+    "hanging": "timeout",
 }
-"""The entries of an order, by the step that refuses it."""
+"""The reason with which each kind of order is cancelled. All other kinds are shipped."""
+IN_DATABASE = {"reserve", "undo-reserve", "ship", "cancel"}
+"""The functions with `db=` that every release has."""
 STARTED, STOPPING = "the worker runs", "stopping; the running steps"
 """Parts of a worker's messages."""
 
@@ -67,6 +79,15 @@ class Usage(NamedTuple):
 def calls(log: str, event: str) -> Counter[tuple[str, str]]:
     """Count the orders and actions whose call "began", "ended" or "failed" in a worker's log."""
     return Counter(re.findall(rf"call {event} (\d+) (\S+)\n", log))
+
+
+def database_failures(log: str) -> list[tuple[str, str]]:
+    """Return the failed calls with `db=`, except those that their run's timeout may have ended."""
+    return [
+        (order, action)
+        for order, action in calls(log, "failed")
+        if action in IN_DATABASE and kind_of(int(order)) != "hanging"
+    ]
 
 
 def running_calls(log: str) -> Counter[tuple[str, str]]:
@@ -87,23 +108,32 @@ class Shop:
         self._backlog = backlog
         self._exits = exits
         self._placed = 0
+        self._release = 1
+        self._payments = ""
+        self._client = exits.enter_context(Client(nodes))
         self._server = exits.enter_context(closing(servers.Server()))
         self._create_tables()
-        self._web = self._start("web", f"{SHOP}.web", kind=Helper)
-        recover = "tx", "recover", "--follow", "--dsn", self._server.dsn
-        self._recovery = self._start("recovery", "raftcoord", *recover)
+        self._provider = self._start("provider", f"{SHOP}.provider", kind=Helper)
+        self._payments = self._provider.receive().decode().strip()
+        self._web = self._start("web-1", f"{SHOP}.web", kind=Helper)
         self._stopped: list[Child] = []
-        self._workers = [self._start_worker(number) for number in range(WORKERS)]
+        self._killed: list[Child] = []
+        self._workers: list[Child] = []
+        for _ in range(WORKERS):
+            self._add_worker()
         self.counts: Counter[str] = Counter()
 
     def _create_tables(self) -> None:
         migration = self._start("migration", "django", "migrate", "--run-syncdb")
         migration.wait(PATIENCE)
         assert migration.exit_code == 0, migration.log_tail()
-        self._server.do("insert into items select generate_series(0, %s), 0", ITEMS - 1)
-        self._server.do("insert into accounts select generate_series(0, %s), 0", CUSTOMERS)
+        for part, pieces in self._first_stock().items():
+            self._server.do("insert into parts values (%s, %s)", part, pieces)
         with self._server.connect() as connection:
             sql.setup(connection)
+
+    def _first_stock(self) -> dict[int, int]:
+        return dict.fromkeys(range(PARTS), self._runs) | {SOLD_OUT_PART: 0}
 
     def _start(self, name: str, *words: str, kind: type[Child] = Child) -> Any:
         environment = os.environ | {
@@ -113,6 +143,10 @@ class Shop:
             "PGHOST": str(self._server.folder),
             "PGUSER": servers.USER,
             "PGAPPNAME": name,
+            "RAFTCOORD_CLIENT_NAME": name,
+            "PAYMENTS": self._payments,
+            "RELEASE": str(self._release),
+            "no_proxy": "127.0.0.1",
         }
         log = self._folder / f"{name}.log"
         child = kind(name, [sys.executable, "-m", *words], log, ROOT, environment)
@@ -120,18 +154,20 @@ class Shop:
         self._exits.callback(child.wait, 0)
         return child
 
-    def _start_worker(self, number: int) -> Child:
+    def _add_worker(self) -> None:
+        number = len(self._workers) + len(self._stopped) + len(self._killed)
         options = f"--concurrency={CONCURRENCY}", f"--stop-timeout={2 * PATIENCE:g}s"
-        words = "raftcoord", "worker", f"{SHOP}.sagas:fulfil", *options
+        words = "raftcoord", "worker", f"{SHOP}.sagas:checkout", *options
         worker: Child = self._start(f"worker-{number}", *words)
         wait_for(lambda: STARTED in worker.log.read_text() or not worker.alive, "a worker's start")
-        return worker
+        self._workers.append(worker)
 
     def _finished(self) -> int:
         """Return the number of finished orders. Fail if a process has ended."""
-        for child in self._web, self._recovery, *self._workers:
+        for child in self._web, self._provider, *self._workers:
             assert child.alive, child.describe_exit()
-        return self._server.do("select count(*) from orders where state <> 'placed'")[0][0]
+        query = "select count(*) from orders where state in ('shipped', 'cancelled')"
+        return self._server.do(query)[0][0]
 
     def _place(self, total: int) -> None:
         while self._placed < min(total, self._runs):
@@ -152,30 +188,85 @@ class Shop:
         names = {(worker.name,) for worker in workers}
         with closing(self._server.connect()) as connection:
             connection.execute("lock table entries in share mode")
-            # More runs than the other workers can take.
-            self._place(self._finished() + WORKERS * CONCURRENCY)
+            self._occupy_workers()
             wait_for(lambda: names <= set(self._server.do(query)), "blocked steps", interval=POLL)
             yield
 
-    def replace_worker(self, *, is_aimed: bool) -> None:
+    @contextmanager
+    def _holding_payments(self, worker: Child) -> Iterator[None]:
+        """Let the provider charge without responding, and enter once the worker waits for it."""
+        self._ask_provider("hold")
+        self._occupy_workers()
+
+        def is_waiting() -> bool:
+            running = running_calls(worker.log.read_text())
+            return any((str(order), "charge") in running for order in self._ask_provider("held"))
+
+        wait_for(is_waiting, "a withheld response", interval=POLL)
+        yield
+        self._ask_provider("release")
+
+    def _ask_provider(self, command: str) -> Any:
+        self._provider.send(command.encode())
+        return json.loads(self._provider.receive())
+
+    def _occupy_workers(self) -> None:
+        """Place as many new orders as all workers can take at once."""
+        total = self._placed + WORKERS * CONCURRENCY
+        assert total <= self._runs, "too few orders are left for this fault: raise --runs"
+        self._place(total)
+
+    def _holds_lock(self, worker: Child) -> bool:
+        pages = extensions.each_page(self._client, "locks")
+        owners = [holder["owner"] for page in pages for lock in page for holder in lock["holders"]]
+        return any(owner.startswith(f"{worker.name}/") for owner in owners)
+
+    def kill_worker(self, *, in_payment: bool) -> None:
+        """Send SIGKILL to the oldest worker in a payment or a transaction, and start another."""
+        old = self._workers[0]
+        with self._holding_payments(old) if in_payment else self._holding_steps(old):
+            old.kill()
+            old.wait()
+        self._killed.append(self._workers.pop(0))
+        self._add_worker()
+        self.counts["kills"] += 1
+        self.counts["calls that a kill interrupted"] += running_calls(old.log.read_text()).total()
+
+    def deploy(self) -> None:
+        """Replace the workers and the web server with the next release."""
+        self._release += 1
+        self._replace_worker(is_aimed=self._release % 2 == 1)
+        self._web.request_exit()
+        self._web.wait(PATIENCE)
+        assert self._web.exit_code == 0, self._web.describe_exit()
+        self._web = self._start(f"web-{self._release}", f"{SHOP}.web", kind=Helper)
+        self._occupy_workers()
+        query = "select 1 from orders where release = %s"
+        wait_for(lambda: self._server.do(query, self._release), "a new order", interval=POLL)
+        self._replace_worker(is_aimed=self._release % 2 == 0)
+        self.counts["deployments"] += 1
+
+    def _replace_worker(self, *, is_aimed: bool) -> None:
         """Send SIGTERM to the oldest worker, start another one, and check the stop."""
         old = self._workers[0]
         with ExitStack() as held:
             if is_aimed:
                 held.enter_context(self._holding_steps(old))
+                assert self._holds_lock(old)
             old.request_exit()
             wait_for(lambda: STOPPING in old.log.read_text(), "the worker to notice SIGTERM")
             self._stopped.append(self._workers.pop(0))
-            self._workers.append(self._start_worker(len(self._stopped) + WORKERS - 1))
+            self._add_worker()
         self._check_stop(old)
         log = old.log.read_text()
-        assert "Traceback" not in log, log[-4_000:]
+        assert not database_failures(log), log[-4_000:]
 
     def _check_stop(self, worker: Child) -> None:
         worker.wait(PATIENCE)
         assert worker.exit_code == 0, worker.describe_exit()
         log = worker.log.read_text()
         assert not running_calls(log), f"{worker.name} interrupted {running_calls(log)}"
+        assert not self._holds_lock(worker), f"{worker.name} has left a run locked"
         before, _, after = log.partition(STOPPING)
         # A call may begin just after the message, if its thread has already passed the check.
         further = re.search(r"call ended (\d+) .*call began \1 ", after, re.DOTALL)
@@ -190,7 +281,8 @@ class Shop:
             self._server.restart()
         # A worker grows by almost 2 MiB with its first errors, which must not count as a leak.
         for worker in self._workers:
-            wait_for(lambda log=worker.log: "Traceback" in log.read_text(), "a failed step")
+            wait_for(lambda log=worker.log: database_failures(log.read_text()), "a failed step")
+        self.counts["restarts of the database"] += 1
 
     def measure(self, total: int) -> dict[str, Usage]:
         """Advance to this many orders. Return each process's median usage meanwhile, by name."""
@@ -199,7 +291,7 @@ class Shop:
         def sample() -> None:
             query = "select application_name, count(*) from pg_stat_activity group by 1"
             connections = dict(self._server.do(query))
-            for child in *self._workers, self._recovery:
+            for child in self._workers:
                 usage = Usage(
                     memory=child.resident(),
                     connections=connections.get(child.name, 0),
@@ -216,44 +308,62 @@ class Shop:
 
     def check(self) -> None:
         """Wait for the last acknowledgements, stop the workers, and check the runs and books."""
-        with Client(self._nodes) as client:
-            for state in "open", "undoing", "committed":
-                query = f"?state={state}"
-                wait_for(lambda q=query: not listed_transactions(client, q), f"no {state} run")
-        wait_for(lambda: not self._server.do("select from raftcoord.queue"), "an empty outbox")
+        for state in "open", "undoing", "committed":
+            query = f"?state={state}"
+            wait_for(lambda q=query: not listed_transactions(self._client, q), f"no {state} run")
+        wait_for(lambda: not self._server.do("select 1 from raftcoord.queue"), "an empty outbox")
         for worker in self._workers:
             worker.request_exit()
             self._check_stop(worker)
         self._check_calls()
-        self._check_books()
+        self._check_orders()
+        self._check_stock()
 
     def _check_calls(self) -> None:
         logs = "".join(worker.log.read_text() for worker in (*self._stopped, *self._workers))
         ended = calls(logs, "ended")
         repeated = [call for call, times in ended.items() if times > 1]
         assert not repeated, f"called again after they had succeeded: {repeated}"
-        self.counts["calls"] = ended.total()
-        self.counts["calls that the restart failed"] = calls(logs, "failed").total()
+        self.counts["calls of workers that were not killed"] = ended.total()
+        self.counts["calls that the restart failed"] = len(database_failures(logs))
 
-    def _check_books(self) -> None:
+    def _check_orders(self) -> None:
+        books = self._ask_provider("books")
+        charges, mails, refunds = (Counter(books[name]) for name in ("charges", "mails", "refunds"))
         query = "select order_id, array_agg(action order by id) from entries group by 1"
         entries = dict(self._server.do(query))
-        orders = self._server.do("select id, item_id, customer_id, quantity, state from orders")
-        assert sorted(number for number, *_ in orders) == list(range(1, self._runs + 1))
-        stock = dict.fromkeys(range(ITEMS), 0)
-        balances = dict.fromkeys(range(CUSTOMERS + 1), 0)
-        for number, item, customer, quantity, state in orders:
-            refusing = refusing_step(number)
-            assert state == ("cancelled" if refusing else "shipped"), f"order {number} is {state}"
-            # In any order, because an undo may overtake one that the restart has failed.
-            assert sorted(entries[number]) == sorted(ENTRIES[refusing]), (number, entries[number])
-            self.counts[state] += 1
-            if state == "shipped":
-                stock[item] -= quantity
-                balances[customer] -= quantity * PRICE
-                balances[REVENUE] += quantity * PRICE
-        assert dict(self._server.do("select id, stock from items")) == stock
-        assert dict(self._server.do("select id, balance from accounts")) == balances
+        orders = self._server.do("select id, state, reason, release from orders order by id")
+        assert [number for number, *_ in orders] == list(range(1, self._runs + 1))
+        assert {*charges, *mails} <= set(range(1, self._runs + 1)), "a rolled-back order has run"
+        for number, state, reason, release in orders:
+            kind = kind_of(number)
+            text = f"order {number} ({kind}) is {state} ({reason}), with {charges[number]} charges"
+            is_shipped = kind not in REASONS
+            assert state == ("shipped" if is_shipped else "cancelled"), text
+            assert reason == REASONS.get(kind), text
+            assert charges[number] == mails[number] == int(is_shipped), text
+            assert entries[number] in _allowed_entries(kind, release), (text, entries[number])
+            self.counts[f"cancelled: {reason}" if reason else state] += 1
+            self.counts["invoices of the added hook"] += "invoice" in entries[number]
+        self.counts["lost payment responses"] = books["lost"]
+        self.counts["refunded charges"] = refunds.total()
+
+    def _check_stock(self) -> None:
+        stock = self._first_stock()
+        for (part,) in self._server.do("select part_id from orders where state = 'shipped'"):
+            stock[part] -= 1
+        assert dict(self._server.do("select id, pieces from parts")) == stock
+
+
+def _allowed_entries(kind: str, release: int) -> list[list[str]]:
+    """Return the sequences in which the functions with `db=` may have committed for an order."""
+    if kind not in REASONS:
+        hooks = ["ship"] if release == 1 else ["ship", "invoice"]
+        return [["reserve", *each] for each in permutations(hooks)]
+    unreserved = ["cancel"]
+    released = ["reserve", "release", "cancel"]
+    # A timeout or the restart can end the other kinds in either step.
+    return {"sold out": [unreserved], "declined": [released]}.get(kind, [unreserved, released])
 
 
 def check_flat(periods: list[dict[str, Usage]]) -> None:
@@ -262,12 +372,12 @@ def check_flat(periods: list[dict[str, Usage]]) -> None:
         late = periods[-1][name]
         text = f"{name} grew from {early} to {late}"
         assert late.memory <= early.memory + MAX_GROWTH, text
-        assert late.connections <= POOL_SIZE, text
+        assert late.connections <= POOL_SIZE + 1, text  # the relay has its own
         assert late.files <= early.files + POOL_SIZE + CONCURRENCY, text
         assert late.threads <= early.threads + 2 * CONCURRENCY, text  # some are just ending
 
 
-def run(folder: Path, *, runs: int, deployments: int, backlog: int) -> Counter[str]:
+def run(folder: Path, *, runs: int, deployments: int, kills: int, backlog: int) -> Counter[str]:
     """Run the shop, print its usage, check the result, and return `Shop.counts`."""
     for module in "django", "psycopg_pool":
         packages.load(module)
@@ -275,10 +385,16 @@ def run(folder: Path, *, runs: int, deployments: int, backlog: int) -> Counter[s
         nodes = ",".join(f"127.0.0.1:{cluster.port + number}" for number in range(3))
         shop = Shop(folder, nodes, runs, backlog, exits)
         half = runs // 2
-        for deployment in range(deployments):
-            shop.advance(half * (deployment + 1) // (deployments + 1))
-            for number in range(WORKERS):
-                shop.replace_worker(is_aimed=(deployment + number) % 2 == 0)
+        # Each kind of fault is spread evenly over the first half.
+        faults = [
+            ((number + 0.75) / (deployments + 1), shop.deploy) for number in range(deployments)
+        ]
+        for number in range(kills):
+            kill = partial(shop.kill_worker, in_payment=number % 2 == 0)
+            faults.append(((number + 0.5) / (kills + 1), kill))
+        for share, fault in sorted(faults, key=itemgetter(0)):
+            shop.advance(int(half * share))
+            fault()
         shop.advance(half)
         shop.restart_database()
         periods = []
@@ -298,21 +414,20 @@ def run(folder: Path, *, runs: int, deployments: int, backlog: int) -> Counter[s
 def main() -> None:
     """Run once, and print the counts. A violation ends the program with its assertion."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--runs", type=int, default=5_000)
-    parser.add_argument("--deployments", type=int, default=10)
+    parser.add_argument("--runs", type=int, default=2_000)
+    parser.add_argument("--deployments", type=int, default=2)
+    parser.add_argument("--kills", type=int, default=10)
     parser.add_argument("--backlog", type=int, default=200, help="unfinished orders, at most")
     options = parser.parse_args()
-    if options.runs < 2 * (options.backlog + WORKERS * CONCURRENCY * (options.deployments + 1)):
-        parser.error("too few orders would be left for the restart: raise --runs")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended too
     start = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="deploying-") as folder:
         os.environ.setdefault("PIP_CONSTRAINT", write_constraints(Path(folder), all_pins()))
         counts = run(Path(folder), **vars(options))
-    for name, number in counts.items():
+    for name, number in sorted(counts.items()):
         print(f"{name}: {number}")
     seconds = time.monotonic() - start
-    print(f"passed in {seconds:.0f} s: the books balance, nothing leaks, no stop interrupts a step")
+    print(f"passed in {seconds:.0f} s: only shipped orders are charged, and nothing leaks")
 
 
 if __name__ == "__main__":

@@ -1,36 +1,33 @@
-"""The shop's books. Stock and balances start at zero, and may be negative."""
+"""The shop's stock and orders."""
 
 from django.db import models
 
 
-class Item(models.Model):
-    stock = models.IntegerField(default=0)
+class Part(models.Model):
+    pieces = models.IntegerField()
 
     class Meta:
-        db_table = "items"
-
-
-class Account(models.Model):
-    balance = models.IntegerField(default=0)
-
-    class Meta:
-        db_table = "accounts"
+        db_table = "parts"
 
 
 class Order(models.Model):
-    """An order, whose state goes from "placed" to "shipped" or "cancelled"."""
+    """An order, whose state goes from "placed" to "shipped" or "cancelled".
 
-    item = models.ForeignKey(Item, models.PROTECT)
-    customer = models.ForeignKey(Account, models.PROTECT)
-    quantity = models.IntegerField()
+    `release` is that of the web server that has placed it.
+    """
+
+    part = models.ForeignKey(Part, models.PROTECT)
+    card = models.TextField()
+    release = models.IntegerField()
     state = models.TextField(default="placed")
+    reason = models.TextField(null=True)
 
     class Meta:
         db_table = "orders"
 
 
 class Entry(models.Model):
-    """The work of one step or undo. No constraint prevents a duplicate, so that it would show."""
+    """The work of a function with `db=`. No constraint prevents a duplicate, so that it shows."""
 
     order = models.ForeignKey(Order, models.PROTECT)
     action = models.TextField()

@@ -1,64 +1,114 @@
 """The saga of an order. Each call prints a line when it begins and when it ends."""
 
 import os
-from collections.abc import Callable
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from typing import Any
 
-from django.db import connection
+import requests
+from django.conf import settings
 from django.db.models import F
 
-from raftcoord.client import Message, Saga
+from raftcoord import Saga, StepRefused
+from raftcoord.client import Message
 from raftcoord.contrib import sql
-from tests.contrib.django_shop import PRICE, REVENUE, refusing_step
-from tests.contrib.django_shop.models import Account, Entry, Item, Order
+from tests.contrib.django_shop.models import Entry, Order, Part
 
-# With this ttl, a lock that a stopped worker leaves behind stalls its run, and fails the test.
-fulfil = Saga("fulfil", ttl=600)
-
-
-def _step(change: Callable[[Order, int], None]) -> None:
-    """Add a step that calls `change` with the sign 1, and its undo, which passes -1."""
-    name = change.__name__
-
-    def call(message: Message) -> object:
-        number = message.meta["order"]
-        action = name if message.decision is None else f"undo-{name}"
-        _print(f"began {number} {action}")
-        try:
-            with sql.step(connection, message) as step:
-                if step.do or step.undo:
-                    Entry.objects.create(order_id=number, action=action)
-                    change(Order.objects.get(id=number), 1 if step.do else -1)
-                if step.do and refusing_step(number) == name:
-                    step.refuse()  # after the changes, which it must roll back
-        except Exception:
-            _print(f"failed {number} {action}")
-            raise
-        _print(f"ended {number} {action}")
-        return step.result
-
-    fulfil.step(call, name=name).undo(call)
+REQUEST_TIMEOUT = 2
+_LIMITS: dict[str, dict[str, Any]] = {"hanging": {"timeout": 4}, "silent": {"vote_attempts": 3}}
+"""Only the orders that cannot succeed get a tight limit, so that a slow machine ends no other."""
+shop = sql.Database("default")
 
 
-def _print(line: str) -> None:
-    os.write(1, f"call {line}\n".encode())  # in one write, so that threads do not mix their lines
+def order_of(message: Message) -> Any:
+    return Order.objects.filter(pk=message.meta["order"])
 
 
-@_step
-def reserve(order: Order, sign: int) -> None:
-    Item.objects.filter(id=order.item_id).update(stock=F("stock") - sign * order.quantity)
-    if sign < 0:
-        order.state = "cancelled"
-        order.save()
+def enter(message: Message, action: str) -> None:
+    Entry.objects.create(order_id=message.meta["order"], action=action)
 
 
-@_step
-def charge(order: Order, sign: int) -> None:
-    amount = sign * order.quantity * PRICE
-    Account.objects.filter(id=order.customer_id).update(balance=F("balance") - amount)
-    Account.objects.filter(id=REVENUE).update(balance=F("balance") + amount)
+def reserve(message: Message) -> None:
+    enter(message, "reserve")  # before the refusal, which must roll it back
+    parts = Part.objects.filter(order__in=order_of(message), pieces__gt=0)
+    if not parts.update(pieces=F("pieces") - 1):
+        raise StepRefused("sold out")
+    order_of(message).update(state="reserved")
 
 
-@_step
-def ship(order: Order, sign: int) -> None:
-    order.state = "shipped" if sign > 0 else "placed"
-    order.save()
+def release(message: Message) -> None:
+    enter(message, "release")
+    Part.objects.filter(order__in=order_of(message)).update(pieces=F("pieces") + 1)
+
+
+def charge(message: Message) -> None:
+    order = order_of(message).get()
+    url = f"{settings.PAYMENTS}/payments/{message.idempotency_key}"
+    body = {"order": order.pk, "card": order.card}
+    response = requests.put(url, json=body, timeout=REQUEST_TIMEOUT)
+    if response.status_code == 402:
+        raise StepRefused("declined")
+    response.raise_for_status()
+    order_of(message).filter(state="reserved").update(state="paid")
+
+
+def refund(message: Message) -> None:
+    url = f"{settings.PAYMENTS}/payments/{message.idempotency_key}"
+    requests.delete(url, timeout=REQUEST_TIMEOUT).raise_for_status()
+
+
+def ship(message: Message) -> None:
+    enter(message, "ship")
+    order_of(message).update(state="shipped")
+
+
+def notify(message: Message) -> None:
+    url = f"{settings.PAYMENTS}/mails/{message.idempotency_key}"
+    requests.post(url, json=message.meta, timeout=REQUEST_TIMEOUT).raise_for_status()
+
+
+def invoice(message: Message) -> None:
+    enter(message, "invoice")
+
+
+def cancel(message: Message) -> None:
+    enter(message, "cancel")
+    order_of(message).update(state="cancelled", reason=message.refusal or message.reason)
+
+
+@contextmanager
+def printed(message: Message) -> Iterator[None]:
+    action = message.participant.split()[-1]
+    if message.step_outcome is not None:
+        action = f"undo-{action}"
+
+    def report(event: str) -> None:
+        # In one write, so that threads do not mix their lines.
+        os.write(1, f"call {event} {message.meta['order']} {action}\n".encode())
+
+    report("began")
+    try:
+        yield
+    except Exception:
+        report("failed")
+        raise
+    report("ended")
+
+
+@cache
+def saga_for(kind: str) -> Saga:
+    """Return the saga with the limits for a kind of order. A run keeps them in any worker."""
+    limits = {"timeout": 3600, **_LIMITS.get(kind, {})}
+    saga = Saga("checkout", ttl=10, retry_interval=0.25, around=printed, **limits)
+    saga.step(reserve, db=shop).undo(release)
+    saga.step(charge).undo(refund)
+    saga.on_commit(ship, db=shop)
+    saga.on_commit(notify)
+    if settings.RELEASE > 1:
+        saga.on_commit(invoice, db=shop)
+    saga.on_abort(cancel, db=shop)
+    return saga
+
+
+checkout = saga_for("good")

@@ -1,7 +1,11 @@
 """Django's settings. PGHOST and PGUSER select the server."""
 
+import os
+
 from tests.contrib.django_shop import POOL_SIZE
 
+PAYMENTS = os.environ["PAYMENTS"]
+RELEASE = int(os.environ["RELEASE"])
 INSTALLED_APPS = ["tests.contrib.django_shop"]
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 DATABASES = {

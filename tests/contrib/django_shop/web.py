@@ -4,25 +4,25 @@ import sys
 from importlib import import_module
 
 import django
+from django.conf import settings
 from django.db import OperationalError, connection, transaction
 
 from raftcoord.contrib import sql
-from tests.contrib.django_shop import CUSTOMERS, ITEMS
+from tests.contrib.django_shop import PARTS, SOLD_OUT_PART, kind_of
 
 
 def place(number: int, *, commits: bool) -> None:
     """Commit an order together with its run, or roll both back. A repeated call has no effect."""
     orders = import_module("tests.contrib.django_shop.models").Order.objects
-    saga = import_module("tests.contrib.django_shop.sagas").fulfil
+    kind = kind_of(number)
+    saga = import_module("tests.contrib.django_shop.sagas").saga_for(kind)
+    part = SOLD_OUT_PART if kind == "sold out" else number % PARTS
     with transaction.atomic():
         _, is_new = orders.get_or_create(
-            id=number,
-            item_id=number % ITEMS,
-            customer_id=1 + number % CUSTOMERS,
-            quantity=1 + number % 3,
+            id=number, part_id=part, card=kind, release=settings.RELEASE
         )
         if is_new:
-            sql.saga(connection, saga, meta={"order": number}, key=str(number))
+            sql.saga(connection, saga, meta={"order": number})
         transaction.set_rollback(not commits)
 
 
