@@ -178,8 +178,7 @@ class Attempts:
                 vote = result = None
                 if not refused:
                     await self._report(saga, name, error, backoff)
-        if vote == "abort" and is_first and grant.remaining():
-            put_bounded(self._sure_refusals, saga._view["uid"], name)
+        is_plain_refusal = vote == "abort" and is_first
         if refused and vote != "abort":
             vote, result = "abort", refused[0]
         if vote == "commit" and result is not None:
@@ -187,6 +186,9 @@ class Attempts:
         try:
             if vote is not None and await self._vote(saga, name, vote, result):
                 self._late_results.pop((saga.id, name), None)
+                # Only a vote that is recorded under the same lock rules out a later attempt.
+                if is_plain_refusal and grant.remaining():
+                    put_bounded(self._sure_refusals, saga._view["uid"], name)
             else:
                 await resolve(saga.wait(0))
         except Forgotten:
