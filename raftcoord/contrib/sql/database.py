@@ -17,7 +17,7 @@ from raftcoord.client.sagas.adapters import StepFunction
 from raftcoord.client.sagas.functions import Function, StepDatabase
 from raftcoord.contrib.sql.recovery import recover
 from raftcoord.contrib.sql.sources import async_connected, connected, source_of
-from raftcoord.contrib.sql.steps import Step, async_step, refusing, step
+from raftcoord.contrib.sql.steps import Step, async_step, step
 from raftcoord.saga_hooks import is_hook
 
 
@@ -164,8 +164,11 @@ def _checked(current: Step) -> Iterator[None]:
             " retired=True, and give the new one another name"
         )
         raise Misused(text, reason="step")
-    with refusing(current):
+    try:
         yield
+    except StepRefused as refusal:
+        # A hook's refusal is only shown, and would be retried forever if it were not JSON.
+        current.refuse(str(refusal.result) if is_hook(message.participant) else refusal.result)
 
 
 def _keep(current: Step, result: Any) -> None:

@@ -287,7 +287,7 @@ async def async_connected(opening: Any) -> AsyncIterator[Any]:
     """Yield the connection from a context manager, or from a driver's `connect` coroutine."""
     if not hasattr(opening, "__aenter__"):
         opening = await resolve(opening)
-    if hasattr(opening, "__aenter__"):
+    if hasattr(opening, "__aenter__") and not _is_started(opening):
         async with opening as connection:
             yield connection
         return
@@ -299,10 +299,22 @@ async def async_connected(opening: Any) -> AsyncIterator[Any]:
         await opening.close()
 
 
+def _is_started(opening: Any) -> bool:
+    """Return whether this is an open connection of SQLAlchemy or aiosqlite.
+
+    Entering either connects it, which fails if the program has already awaited it.
+    """
+    try:
+        return getattr(opening, "sync_connection", None) is not None or (
+            inspect.isawaitable(opening) and hasattr(opening, "total_changes")
+        )
+    except ValueError:  # aiosqlite has not connected yet
+        return False
+
+
 def wrong_kind(opening: object, kind: str, *, needed: str) -> arguments.WrongType:
     """Return the error for a connection that does not suit the function that gets it."""
     text = (
-        f"connect opens {kind} connection ({kind_of(opening)}): define the participant's function"
-        f" with `{needed}`"
+        f"{kind_of(opening)} is {kind} connection: define the function that gets it with `{needed}`"
     )
     return arguments.WrongType(text, field="connect", allowed="the function's kind of connection")
