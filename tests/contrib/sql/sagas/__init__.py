@@ -1,0 +1,1 @@
+"""A `Saga` whose functions have `db=`."""
