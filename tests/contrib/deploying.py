@@ -417,7 +417,8 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=2_000)
     parser.add_argument("--deployments", type=int, default=2)
     parser.add_argument("--kills", type=int, default=10)
-    parser.add_argument("--backlog", type=int, default=200, help="unfinished orders, at most")
+    # With 200, most "hanging" orders would time out in the queue, before their charge.
+    parser.add_argument("--backlog", type=int, default=40, help="unfinished orders, at most")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended too
     start = time.monotonic()
