@@ -102,7 +102,7 @@ def saga_modules(in_empty_folder: None) -> None:
 
 
 def stock_and_payments() -> list[Any]:
-    stock = column("store", "select pieces from stock")
+    stock = column("checkout", "select pieces from stock")
     return stock + column("provider", "select status from payments order by status")
 
 
