@@ -78,9 +78,7 @@ class Checkout:
 
     def recorded_errors(self) -> list[str]:
         parts = self._client.transaction_state(self.run.id)["participants"].values()
-        return [
-            one["text"] for part in parts for one in part.get("attempts", ()) if one["failed"]
-        ]
+        return [one["text"] for part in parts for one in part.get("attempts", ()) if one["failed"]]
 
 
 @pytest.fixture(params=MODES)
