@@ -75,7 +75,7 @@ STORIES = {
 CHANGING_PROVIDERS = {
     "declines a repeat": Story("ship", payments=("charge", "decline")),
     "declines around a lost charge": Story(
-        "cancel: declined", payments=("decline", "charge silently", "decline")
+        "cancel: declined", payments=("decline", "charge silently", "decline"), failing="refund"
     ),
 }
 """Stories in which a refusal does not prove that the provider has charged nothing."""

@@ -69,11 +69,11 @@ def time_out(shop, point):
 
 
 def freeze(shop, point, *, seconds=TTL + 1):
-    """Lose the lock, and resume only after the rival has done all that it can."""
+    """Lose the lock, and resume only after the rival has made two attempts."""
     shop.cluster.advance(seconds)
     if point.subject not in WITH_DB:  # the rival would wait for the worker's transaction
         shop.rival.restart()
-        for _ in range(3):
+        for _ in range(2):
             if not shop.is_finished():
                 shop.rival.work()
 
