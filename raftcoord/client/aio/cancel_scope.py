@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any, Final
 from weakref import WeakKeyDictionary, ref
 
-from raftcoord.client.runtime.interpreter import cancel_task
+from raftcoord.client.runtime.interpreter import StopEvent, cancel_task
 
 _IS_COUNT_EXACT: Final = sys.version_info >= (3, 13)
 _REQUESTS_OF_SCOPES: Final = WeakKeyDictionary[asyncio.Task[Any], int]()
@@ -53,10 +53,13 @@ class CancelScope:
         task = self._task()
         return task is not None and task.cancelling() > self._count_at_entry
 
-    def cancel(self, is_wanted: Callable[[], bool] = lambda: True) -> None:
+    def cancel(
+        self, event: StopEvent | None = None, is_wanted: Callable[[], bool] = lambda: True
+    ) -> None:
         """Cancel the task, unless it has left the scope.
 
         Args:
+            event: the other way in which the task can learn that it must stop.
             is_wanted: returns whether a delayed or dropped cancellation is still needed.
         """
         task = self._task()
@@ -66,18 +69,20 @@ class CancelScope:
             foreign = task.cancelling() - _REQUESTS_OF_SCOPES.get(task, 0)
             self._doubtful = max(foreign - self._count_at_entry, 0)
         if self._doubtful:  # ours would replace the message of a request that is still undelivered
-            task.get_loop().call_soon(self._cancel, task, is_wanted)
+            task.get_loop().call_soon(self._cancel, task, event, is_wanted)
         else:
-            self._cancel(task, is_wanted)
+            self._cancel(task, event, is_wanted)
 
-    def _cancel(self, task: asyncio.Task[Any], is_wanted: Callable[[], bool]) -> None:
+    def _cancel(
+        self, task: asyncio.Task[Any], event: StopEvent | None, is_wanted: Callable[[], bool]
+    ) -> None:
         def is_needed() -> bool:
             return self.is_open() and is_wanted()
 
         if is_needed():
             self.has_cancelled = True
             _REQUESTS_OF_SCOPES[task] = _REQUESTS_OF_SCOPES.get(task, 0) + 1
-            cancel_task(task, self._reason, is_needed)
+            cancel_task(task, self._reason, event, is_needed)
 
     def exit(self, error: BaseException | None) -> bool:
         """Leave the scope. Return whether `error` is a cancellation that only the scope has caused.

@@ -22,7 +22,7 @@ from contextvars import Context, ContextVar
 from functools import partial, update_wrapper, wraps
 from types import FunctionType, MappingProxyType, MethodType
 from typing import Any, Final, NamedTuple, TypeVar, cast
-from weakref import WeakKeyDictionary, ref
+from weakref import WeakKeyDictionary, WeakSet, ref
 
 Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 Task = asyncio.Task[Any]
@@ -35,15 +35,11 @@ MAX_FREED_CREATORS: Final = 8
 
 
 class _Request:
-    """A task and the lock objects that it has asked for. Its subtasks keep this after its end.
-
-    Attributes:
-        locks: for each lock object, the tick of `_CLOCK` at which the task first asked for it.
-    """
+    """A task and the lock objects that it has asked for. Its subtasks keep this after its end."""
 
     def __init__(self, task: Task) -> None:
         self.task = ref(task)
-        self.locks: WeakKeyDictionary[Requests, int] = WeakKeyDictionary()
+        self.locks: WeakSet[Requests] = WeakSet()
 
 
 _CLOCK: Final = itertools.count(1)
@@ -53,7 +49,8 @@ _ANCESTORS: Final = ContextVar[Mapping[_Request, int]](
 )
 """Those of the current task and its creators that have asked for any lock, the nearest first.
 
-Each has its latest tick. A subtask copies the context, so it sees no tick after its creation.
+Each has the tick of `_CLOCK` at its latest acquire. A subtask copies the context, so it sees no
+tick after its creation.
 """
 
 
@@ -64,33 +61,43 @@ class Requests:
         """Record the current task, or else the task that it helps."""
         *helpers, task = helper, *askers_of(helper)
         request = _REQUESTS.get(task) or _REQUESTS.setdefault(task, _Request(task))
-        tick = request.locks.setdefault(self, next(_CLOCK))
+        request.locks.add(self)
+        if helper in _ASKERS:
+            return  # `try_lock` is calling `acquire`, and its asker's subtasks know the first tick
+        tick = next(_CLOCK)
         _add_ancestor(request, tick)
         # The subtasks that a task creates after its `wait_for` copy its context, not the helper's.
         for waiter in filter(None, map(_in_wait_for, helpers)):
             task.get_loop().call_soon(_add_ancestor, request, tick, context=waiter.context)
 
-    def belongs_to(self, task: Task, asker: ref[Task]) -> bool:
-        """Return whether the calling task is `asker`, or one of its later subtasks.
+    def belongs_to(self, task: Task, asker: ref[Task], tick: int) -> bool:
+        """Return whether the calling task is `asker`, or a subtask from after that one's `tick`.
 
         A task that has itself asked for the lock is another request, and so are its subtasks.
         """
         if (own := _REQUESTS.get(task)) is not None and self in own.locks:
             return own.task == asker
         for request, latest in _ANCESTORS.get().items():
-            if (tick := request.locks.get(self)) is not None:
+            if self in request.locks:
                 return request.task == asker and tick <= latest
         return False
 
 
+def latest_tick(asker: Task) -> int:
+    """Return the tick of a task's latest acquire, as far as the current context knows."""
+    request = _REQUESTS.get(asker)
+    return 0 if request is None else _ANCESTORS.get().get(request, 0)
+
+
 def _add_ancestor(request: _Request, tick: int) -> None:
-    """Record in the current context that its task has asked for a lock object."""
+    """Record in the current context that its task has asked for a lock."""
     ancestors = _ANCESTORS.get()
-    if ancestors.get(request, 0) < tick:
-        omitted = [each for each in ancestors if each.task() is None][MAX_FREED_CREATORS:]
-        omitted.append(request)
-        kept = {each: latest for each, latest in ancestors.items() if each not in omitted}
-        _ANCESTORS.set({request: tick, **kept})
+    if request in ancestors:
+        _ANCESTORS.set({**ancestors, request: tick})
+        return
+    forgotten = [each for each in ancestors if each.task() is None][MAX_FREED_CREATORS:]
+    kept = {each: latest for each, latest in ancestors.items() if each not in forgotten}
+    _ANCESTORS.set({request: tick, **kept})
 
 
 def askers_of(task: Task) -> tuple[Task, ...]:

@@ -74,7 +74,15 @@ class BaseGrant(Handle):
 
         The result is 0 if the lock is lost or released.
         """
+        if (left := self._remaining()) <= 0:
+            self._note_loss_seen()
+        return left
+
+    def _remaining(self) -> float:
         return 0.0 if self._is_released else self._held.remaining()
+
+    def _note_loss_seen(self) -> None:
+        """Record that the caller has learned that it no longer holds the lock."""
 
     def ensure_held(self) -> None:
         """Raise LockLost unless the lock is still guaranteed to be held."""
@@ -95,7 +103,7 @@ class BaseGrant(Handle):
 
     def __repr__(self) -> str:
         names = ", ".join(f"{name}: {token}" for name, token in self.tokens.items())
-        left = self.remaining()
+        left = self._remaining()
         state = f"{left:.1f} s" if left else "released" if self._is_released else "lost"
         return f"<{type(self).__name__} {names}, {state}>"
 
@@ -153,7 +161,8 @@ class BaseLock(Handle, Generic[G]):
         """Return the caller's latest grant, or else one left by a finished task, job or thread.
 
         Of several left grants it returns the oldest: if that one is lost, a later one belongs to
-        another request. Only a query by a job gets the latest that its thread has left.
+        another request. Only a query by a job gets the latest that its thread has left. A subtask
+        gets the latest that a helper has acquired for its creator, as for a dispatcher's worker.
         """
         caller = self._owners.caller(self._spec)
         for grant in reversed(grants):
@@ -165,6 +174,8 @@ class BaseLock(Handle, Generic[G]):
         left = [grant for grant in held if grant._hold.is_left_to(caller, self._requests)]
         if not left:
             return None
+        if inherited := [grant for grant in left if grant._hold.is_inherited_by(caller)]:
+            return inherited[-1]
         return left[-1] if not to_release and left[-1]._hold.is_of_thread(caller) else left[0]
 
     def _current_grant(self) -> G:
@@ -209,4 +220,4 @@ class BaseLock(Handle, Generic[G]):
     def token(self) -> int | None:
         """The fencing token of the current thread or task, or None if it does not hold the lock."""
         grant = self._of_caller(list(self._grants.values()))
-        return grant.token if grant is not None and grant.remaining() > 0 else None
+        return grant.token if grant is not None and grant._remaining() > 0 else None

@@ -68,3 +68,23 @@ def test_cancellation_ends_the_calls(cluster, cancelled, clean_up_fails):
             assert tasks[0].cancelled() != clean_up_fails
 
     AsyncDriver(cluster).run(scenario)
+
+
+def test_callback_may_cancel_and_await_all_other_tasks(cluster):
+    async def scenario(driver):
+        earlier, steps = asyncio.all_tasks(), []
+
+        async def shut_down(changes):
+            others = asyncio.all_tasks() - earlier - {asyncio.current_task()}
+            for task in others:
+                task.cancel()
+            await asyncio.gather(*others, return_exceptions=True)
+            steps.append("flushed")
+
+        async with driver.client.keys.mirror(on_change=shut_down):
+            with cluster.client() as other:
+                other.keys.put("a", 1)
+            await driver.until(lambda: steps)
+        await driver.until(lambda: asyncio.all_tasks() <= earlier)
+
+    AsyncDriver(cluster).run(scenario)

@@ -66,6 +66,45 @@ def test_loop_around_wait_for_stops_at_once_and_cleans_up(world, argument, group
     world.run(scenario)
 
 
+CHECKS = {
+    "is_set": lambda lock, grant: grant.lost.is_set(),
+    "remaining": lambda lock, grant: not grant.remaining(),
+    "owned": lambda lock, grant: not lock.owned(),
+}
+
+
+@pytest.mark.parametrize("check", CHECKS)
+def test_clean_up_of_a_loop_that_sees_the_loss_itself_is_not_interrupted(world, check):
+    async def scenario(client):
+        result = asyncio.get_running_loop().create_future()
+        lock, steps = client.lock("a", max_hold=1, on_lost=completing(result)), []
+        with pytest.raises(LockLost):
+            async with lock as grant:
+                try:
+                    while not CHECKS[check](lock, grant):
+                        await asyncio.wait_for(result, 60)
+                finally:
+                    await asyncio.wait_for(asyncio.sleep(5), 60)
+                    steps.append("cleaned up")
+        return steps
+
+    assert world.run(scenario) == ["cleaned up"]
+
+
+def test_block_is_cancelled_again_although_another_task_has_seen_the_loss(world):
+    async def scenario(client):
+        result = asyncio.get_running_loop().create_future()
+        lock = client.lock("a", max_hold=1, on_lost=completing(result))
+        with pytest.raises(LockLost):
+            async with lock as grant:
+                watching = asyncio.create_task(grant.lost.wait())
+                await asyncio.wait_for(result, 60)
+                await asyncio.sleep(3_600, lock.token)
+        await watching
+
+    world.run(scenario)
+
+
 def test_deposed_leader_is_called_again_after_a_dropped_cancellation(world):
     async def scenario(client):
         result = asyncio.get_running_loop().create_future()

@@ -90,14 +90,15 @@ async def fail_and_clean_up(lock):
 
 
 @each_helper
-def test_subtasks_of_the_holder_use_its_grant(world, in_helper):
+@pytest.mark.parametrize("method", ["acquire", "try_lock"])
+def test_subtasks_of_the_holder_use_its_grant(world, in_helper, method):
     async def write(lock):
         await lock.extend()
         return lock.token
 
     async def scenario(client):
         lock = client.lock("a")
-        grant = await in_helper(lock.acquire())
+        grant = await in_helper(getattr(lock, method)())
         assert await in_helper(write(lock)) == grant.token
         async with asyncio.TaskGroup() as group:
             writing = group.create_task(write(lock))
@@ -127,8 +128,8 @@ def test_request_that_has_never_asked_owns_nothing(world, in_helper):
     world.run(scenario)
 
 
-@pytest.mark.parametrize("uses_other_lock", [False, True])
-def test_earlier_subtask_owns_nothing(world, uses_other_lock):
+@pytest.mark.parametrize("used_before", ["no lock", "another lock", "the same lock"])
+def test_earlier_subtask_owns_nothing(world, used_before):
     """The requests of a server are earlier subtasks of the task that has started it."""
 
     async def request(lock):
@@ -139,8 +140,8 @@ def test_earlier_subtask_owns_nothing(world, uses_other_lock):
     async def scenario(client):
         nonlocal other
         lock, other = client.lock("a"), client.lock("b")
-        if uses_other_lock:
-            async with client.lock("migration"):
+        if used_before != "no lock":
+            async with lock if used_before == "the same lock" else client.lock("migration"):
                 pass
         serving = asyncio.create_task(request(lock))
         await in_gather(lock.acquire())

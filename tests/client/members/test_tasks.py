@@ -106,13 +106,14 @@ def test_next_task_begins_after_the_former_has_ended(
     driver.run(scenario)
 
 
-def test_revoked_task_stops_although_wait_for_drops_its_cancellation(
-    cluster: InspectedCluster,
+@pytest.mark.parametrize("checks", [False, True], ids=["endless", "checking"])
+def test_revoked_task_stops_and_cleans_up_although_wait_for_drops_its_cancellation(
+    cluster: InspectedCluster, checks: bool
 ) -> None:
     started, cleaned_up = [], []
 
     async def fetch(partition: Any) -> None:
-        await partition.revoked.wait()
+        await asyncio.Event.wait(partition.revoked)  # stands for a response at that moment
         for _ in range(partition.id):  # one of the partitions meets its cancellation exactly
             await asyncio.sleep(0)
 
@@ -120,7 +121,8 @@ def test_revoked_task_stops_although_wait_for_drops_its_cancellation(
         started.append(partition.id)
         try:
             await asyncio.wait_for(fetch(partition), 600)
-            await asyncio.Event().wait()
+            if not (checks and partition.revoked.is_set()):
+                await asyncio.Event().wait()
         finally:
             for _ in range(20):
                 await asyncio.sleep(0)

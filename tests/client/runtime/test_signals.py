@@ -39,10 +39,38 @@ def test_signal_in_the_first_moment_of_a_child_ends_it(cluster):
     assert done.stderr == "the signal is held back\n"
 
 
-def test_child_that_takes_a_lock_releases_it_on_sigterm(cluster):
-    child = "client.lock('b', ttl=600).acquire(); signal.raise_signal(signal.SIGTERM)"
-    done = run(cluster, PRELUDE + FORK.format(child=child, blocked="set()"))
+IN_THREAD = """
+def work():
+    client.lock("b", ttl=600).acquire()
+    os.kill(os.getpid(), signal.SIGTERM)
+"""
+
+
+def test_child_whose_thread_takes_a_lock_releases_it_on_sigterm(cluster):
+    child = "threading.Thread(target=work).start(); time.sleep(600)"
+    done = run(cluster, PRELUDE + IN_THREAD + FORK.format(child=child, blocked="set()"))
     assert done.stdout == f"{-signal.SIGTERM}\nTrue True\n"
+    assert cluster.holders("b") == []
+
+
+IN_POOL = """
+import multiprocessing
+
+def work(takes_lock):
+    if takes_lock:
+        client.lock("b", ttl=600).acquire()
+    return signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
+
+with multiprocessing.get_context("fork").Pool(1) as pool:
+    print(pool.apply(work, [False]), pool.apply(work, [True]))
+    pool.close()
+    pool.join()
+"""
+
+
+def test_worker_of_a_pool_has_no_handler_until_it_uses_a_client(cluster):
+    """A handler would not run during a call in C, and the pool would wait for that call."""
+    assert run(cluster, PRELUDE + IN_POOL).stdout == "True False\n"
     assert cluster.holders("b") == []
 
 
@@ -85,6 +113,17 @@ def test_waiting_main_thread_handles_a_signal_that_another_thread_has_received(c
         done = run(cluster, PRELUDE + SIGNAL_IN_OTHER_THREAD + wait)
     assert done.returncode == -signal.SIGTERM
     assert cluster.holders("a") == []
+
+
+def test_main_thread_in_leave_handles_a_signal_that_another_thread_has_received(cluster):
+    hanging = """
+client.ring("tasks").configure(partitions=1, handoff=True)
+is_running = threading.Event()
+busy = client.ring("tasks").join("m", run=lambda _: is_running.set() or time.sleep(600))
+is_running.wait()
+signal.signal(signal.SIGTERM, lambda *_: os._exit(7))
+"""
+    assert run(cluster, f"{PRELUDE}{hanging}{SIGNAL_IN_OTHER_THREAD}busy.leave()").returncode == 7
 
 
 def test_wait_ends_although_a_test_has_frozen_the_clock(cluster):

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from raftcoord.client import Saga
+from raftcoord.client.sagas.adapters import AsyncAdapter
 from tests.client.helpers import fail_task_group
 from tests.client.virtual import virtual_world
 
@@ -82,5 +83,20 @@ def test_cancellation_around_the_timeout_stays_one(world, seconds):
         running = asyncio.create_task(saga.run(client, wait=0))
         await asyncio.wait([running])
         return running.cancelled()
+
+    assert world.run(scenario)
+
+
+def test_cancellation_that_is_undelivered_at_the_start_of_a_step_stays_one(world):
+    """Under `asyncio.run`, Ctrl-C cancels the main task between any two of its instructions."""
+
+    async def scenario(client):
+        async def call():
+            asyncio.current_task().cancel()
+            await AsyncAdapter(client).call(lambda _: asyncio.sleep(60), None, None)
+
+        calling = asyncio.create_task(call())
+        await asyncio.wait([calling])
+        return calling.cancelled()
 
     assert world.run(scenario)

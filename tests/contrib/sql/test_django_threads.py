@@ -16,9 +16,14 @@ from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 from django.conf import settings
 from raftcoord.client import AsyncClient, Saga
 
-engines = [{"ENGINE": f"django.db.backends.{each}", "NAME": ":memory:"} for each in sys.argv[2:]]
+names = [each if each == "own" else f"django.db.backends.{each}" for each in sys.argv[2:]]
+engines = [{"ENGINE": each, "NAME": ":memory:"} for each in names]
 settings.configure(DATABASES=dict(zip(["default", "other"], engines)))
 from django.db import connections
+
+if "own" in names:  # a project's own backend, derived from Django's
+    import django.db.backends.sqlite3.base as base
+    sys.modules |= {"own": base, "own.base": base}
 
 logging.disable(logging.CRITICAL)
 
@@ -62,8 +67,8 @@ def run(raftcoord_cluster):
 
 @pytest.mark.parametrize(
     ("engines", "threads"),
-    [(["sqlite3"], 1), (["postgresql", "sqlite3"], 1), (["postgresql"], 4)],
-    ids=["sqlite", "both", "postgres"],
+    [(["sqlite3"], 1), (["postgresql", "sqlite3"], 1), (["postgresql"], 4), (["own"], 1)],
+    ids=["sqlite", "both", "postgres", "own"],
 )
 def test_runs_share_one_thread_only_with_sqlite(run, engines, threads):
     assert run("result = asyncio.run(count_threads())", *engines) == threads

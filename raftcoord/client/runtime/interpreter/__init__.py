@@ -39,7 +39,11 @@ from raftcoord.client.runtime.interpreter.stacks import (
     has_raised,
     program_line,
 )
-from raftcoord.client.runtime.interpreter.wait_for import DROPS_CANCELLATIONS, cancel_task
+from raftcoord.client.runtime.interpreter.wait_for import (
+    DROPS_CANCELLATIONS,
+    StopEvent,
+    cancel_task,
+)
 
 __all__ = [
     "DROPS_CANCELLATIONS",
@@ -47,6 +51,7 @@ __all__ = [
     "CallSite",
     "EnteringBlocks",
     "Stack",
+    "StopEvent",
     "call_after_exit_functions",
     "call_in_main_thread",
     "cancel_task",

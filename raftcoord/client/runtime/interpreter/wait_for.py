@@ -8,7 +8,10 @@ Cancelling again after a delay would abort the clean-up of a task that has got t
 cancellation. `Task.cancelling` is the same in both cases, so the task's coroutines must tell them
 apart. `wait_for` drops a cancellation in the task's next step. Otherwise it first cancels its
 argument, and waits for that to end. So the cancellation was dropped exactly if the call has ended
-after that step, and its argument was not cancelled. No clean-up has begun then.
+after that step, and its argument was not cancelled.
+
+In that step, the task may also have seen the event `lost` or `revoked`, and have begun its clean-up
+by itself. So such an event remembers the tasks that have seen it, and those are left alone.
 
 This depends on the names of `wait_for`'s parameters, and on the chain of `cr_await`. That chain
 does not lead into a generator or another task, such as one of `gather`, so a drop there is unseen.
@@ -19,18 +22,52 @@ import inspect
 import sys
 from collections.abc import Callable
 from types import CoroutineType
-from typing import Any, Final
+from typing import Any, Final, Literal
+from weakref import WeakSet
 
 DROPS_CANCELLATIONS: Final = sys.version_info < (3, 12)
 
 
+class StopEvent(asyncio.Event):
+    """An event that accompanies a cancellation, and knows which tasks have seen it set."""
+
+    _witnesses: WeakSet[asyncio.Future[Any]] | None = None
+
+    def is_set(self) -> bool:
+        if is_set := super().is_set():
+            self.note_witness()
+        return is_set
+
+    async def wait(self) -> Literal[True]:
+        await super().wait()
+        self.note_witness()
+        return True
+
+    def note_witness(self) -> None:
+        """Record that the current task, if there is one, knows that it must stop."""
+        if asyncio._get_running_loop() is not None and (task := asyncio.current_task()):
+            self._witnesses = self._witnesses or WeakSet()
+            self._witnesses.add(task)
+
+    def has_witness(self, *tasks: asyncio.Future[Any]) -> bool:
+        """Return whether one of these tasks knows that it must stop."""
+        return any(task in (self._witnesses or ()) for task in tasks)
+
+
 def cancel_task(
-    task: asyncio.Task[Any], message: str, is_wanted: Callable[[], bool] = lambda: True
+    task: asyncio.Task[Any],
+    message: str,
+    event: StopEvent | None = None,
+    is_wanted: Callable[[], bool] = lambda: True,
+    *,
+    is_repeat: bool = False,
 ) -> None:
     """Cancel a task, and again each time that `wait_for` drops the cancellation.
 
     Args:
+        event: the other way in which the task can learn that it must stop.
         is_wanted: returns whether a dropped cancellation still needs to be repeated.
+        is_repeat: whether an earlier one was dropped.
     """
     call = _pending_call(task) if DROPS_CANCELLATIONS else None
     if not task.cancel(message) or call is None:
@@ -42,12 +79,13 @@ def cancel_task(
 
     def repeat_if_dropped() -> None:
         has_ended = inspect.getcoroutinestate(call) == inspect.CORO_CLOSED
-        if has_ended and not awaited.cancelled() and is_wanted():
+        is_stopping = event is not None and event.has_witness(task, awaited)
+        if has_ended and not awaited.cancelled() and not is_stopping and is_wanted():
             task.uncancel()
-            cancel_task(task, message, is_wanted)
+            cancel_task(task, message, event, is_wanted, is_repeat=True)
 
     # An argument that never suspends would be done before each of our cancellations arrives.
-    if isinstance(awaited, asyncio.Task) and _is_unstarted(awaited.get_coro()):
+    if is_repeat and isinstance(awaited, asyncio.Task) and _is_unstarted(awaited.get_coro()):
         awaited.cancel(message)
     task.get_loop().call_soon(repeat_if_dropped)  # after the task's step, which is scheduled by now
 
