@@ -76,7 +76,7 @@ class LoopBinding:
     def call_soon(self, call: Callable[..., object], *args: Any) -> None:
         """Schedule a function or coroutine function from any thread, unless the loop is closed."""
         if self._loop is not None and not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._call, call, *args)
+            self._loop.call_soon_threadsafe(self.call, call, *args)
 
     def run(self, work: Coroutine[Any, Any, None]) -> Future[None]:
         """Run a coroutine in the loop, and return a future for its completion.
@@ -90,7 +90,8 @@ class LoopBinding:
             work.close()
             raise
 
-    def _call(self, call: Callable[..., object], *args: Any) -> None:
+    def call(self, call: Callable[..., object], *args: Any) -> None:
+        """Call a function in the running loop, or start a task for a coroutine function."""
         result = call(*args)
         if asyncio.iscoroutine(result):
             self.spawn(result)

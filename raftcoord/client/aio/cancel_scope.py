@@ -12,11 +12,10 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable
 from typing import Any, Final
 from weakref import WeakKeyDictionary, ref
 
-from raftcoord.client.runtime.interpreter import StopEvent, cancel_task
+from raftcoord.client.runtime.interpreter import Cancellation, cancel_task
 
 _IS_COUNT_EXACT: Final = sys.version_info >= (3, 13)
 _REQUESTS_OF_SCOPES: Final = WeakKeyDictionary[asyncio.Task[Any], int]()
@@ -26,18 +25,15 @@ _REQUESTS_OF_SCOPES: Final = WeakKeyDictionary[asyncio.Task[Any], int]()
 class CancelScope:
     """The part of the current task from the scope's creation until `exit`.
 
-    Args:
-        reason: the message of the scope's `CancelledError`.
-
     Attributes:
         has_cancelled: whether the scope has cancelled the task.
     """
 
-    def __init__(self, reason: str) -> None:
+    def __init__(self) -> None:
         task = asyncio.current_task()
         assert task is not None
         self.has_cancelled = False
-        self._reason = reason
+        self._message = ""
         self._task = ref(task)  # a failed task refers to its variables, and so to this scope
         self._count_at_entry = task.cancelling()
         self._doubtful = 0  # requests before ours that may be left from a `TaskGroup`
@@ -53,36 +49,31 @@ class CancelScope:
         task = self._task()
         return task is not None and task.cancelling() > self._count_at_entry
 
-    def cancel(
-        self, event: StopEvent | None = None, is_wanted: Callable[[], bool] = lambda: True
-    ) -> None:
-        """Cancel the task, unless it has left the scope.
-
-        Args:
-            event: the other way in which the task can learn that it must stop.
-            is_wanted: returns whether a delayed or dropped cancellation is still needed.
-        """
+    def cancel(self, request: Cancellation) -> None:
+        """Set the request's event, and at once cancel the task unless it has left the scope."""
         task = self._task()
-        if task is None:
-            return
-        if not _IS_COUNT_EXACT:
+        if task is not None and not _IS_COUNT_EXACT:
             foreign = task.cancelling() - _REQUESTS_OF_SCOPES.get(task, 0)
             self._doubtful = max(foreign - self._count_at_entry, 0)
         if self._doubtful:  # ours would replace the message of a request that is still undelivered
-            task.get_loop().call_soon(self._cancel, task, event, is_wanted)
+            asyncio.get_running_loop().call_soon(self._cancel, request)
         else:
-            self._cancel(task, event, is_wanted)
+            self._cancel(request)
 
-    def _cancel(
-        self, task: asyncio.Task[Any], event: StopEvent | None, is_wanted: Callable[[], bool]
-    ) -> None:
+    def _cancel(self, request: Cancellation) -> None:
         def is_needed() -> bool:
-            return self.is_open() and is_wanted()
+            return self.is_open() and request.is_wanted()
 
-        if is_needed():
-            self.has_cancelled = True
-            _REQUESTS_OF_SCOPES[task] = _REQUESTS_OF_SCOPES.get(task, 0) + 1
-            cancel_task(task, self._reason, event, is_needed)
+        if request.event is not None:
+            request.event.set()
+        task = self._task()
+        if task is None or not is_needed():
+            request.announce()
+            return
+        self.has_cancelled = True
+        self._message = request.message
+        _REQUESTS_OF_SCOPES[task] = _REQUESTS_OF_SCOPES.get(task, 0) + 1
+        cancel_task(task, request._replace(is_wanted=is_needed))
 
     def exit(self, error: BaseException | None) -> bool:
         """Leave the scope. Return whether `error` is a cancellation that only the scope has caused.
@@ -98,7 +89,7 @@ class CancelScope:
             return False
         _REQUESTS_OF_SCOPES[task] -= 1
         others = task.uncancel() - self._count_at_entry
-        if _cancellations_in(error) == {self._reason}:
+        if _cancellations_in(error) == {self._message}:
             others -= self._doubtful
         return others <= 0 and isinstance(error, asyncio.CancelledError)
 

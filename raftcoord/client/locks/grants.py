@@ -74,15 +74,7 @@ class BaseGrant(Handle):
 
         The result is 0 if the lock is lost or released.
         """
-        if (left := self._remaining()) <= 0:
-            self._note_loss_seen()
-        return left
-
-    def _remaining(self) -> float:
         return 0.0 if self._is_released else self._held.remaining()
-
-    def _note_loss_seen(self) -> None:
-        """Record that the caller has learned that it no longer holds the lock."""
 
     def ensure_held(self) -> None:
         """Raise LockLost unless the lock is still guaranteed to be held."""
@@ -103,7 +95,7 @@ class BaseGrant(Handle):
 
     def __repr__(self) -> str:
         names = ", ".join(f"{name}: {token}" for name, token in self.tokens.items())
-        left = self._remaining()
+        left = self.remaining()
         state = f"{left:.1f} s" if left else "released" if self._is_released else "lost"
         return f"<{type(self).__name__} {names}, {state}>"
 
@@ -220,4 +212,4 @@ class BaseLock(Handle, Generic[G]):
     def token(self) -> int | None:
         """The fencing token of the current thread or task, or None if it does not hold the lock."""
         grant = self._of_caller(list(self._grants.values()))
-        return grant.token if grant is not None and grant._remaining() > 0 else None
+        return grant.token if grant is not None and grant.remaining() > 0 else None

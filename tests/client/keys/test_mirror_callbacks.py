@@ -88,3 +88,22 @@ def test_callback_may_cancel_and_await_all_other_tasks(cluster):
         await driver.until(lambda: asyncio.all_tasks() <= earlier)
 
     AsyncDriver(cluster).run(scenario)
+
+
+def test_callback_may_await_all_other_tasks_of_a_closed_mirror(cluster):
+    async def scenario(driver):
+        earlier, steps = asyncio.all_tasks(), []
+
+        async def drain(changes):
+            others = asyncio.all_tasks() - earlier - {asyncio.current_task()}
+            steps.append("draining")
+            await asyncio.gather(*others)
+            steps.append("drained")
+
+        async with driver.client.keys.mirror(on_change=drain):
+            with cluster.client() as other:
+                other.keys.put("a", 1)
+            await driver.until(lambda: steps)
+        await driver.until(lambda: "drained" in steps)
+
+    AsyncDriver(cluster).run(scenario)

@@ -22,9 +22,17 @@ def world():
         yield opened
 
 
-def completing(future):
-    """Return an `on_lost`. It follows the cancellation, so 3.11's `wait_for` gets both at once."""
-    return lambda _: future.cancelled() or future.set_result(None)
+def response_at_loss(grant):
+    """Return a future that completes together with the loss, so that `wait_for` drops that."""
+    future = asyncio.get_running_loop().create_future()
+    handle_loss = grant._handle_loss
+
+    def handle_both():
+        future.set_result(None)
+        handle_loss()
+
+    grant._handle_loss = handle_both
+    return future
 
 
 async def pass_iterations(count):
@@ -41,10 +49,10 @@ def test_loop_around_wait_for_stops_at_once_and_cleans_up(world, argument, group
             raise OSError
 
     async def scenario(client):
-        result = asyncio.get_running_loop().create_future()
         rounds, steps = [], []
         with pytest.raises(LockLost):
-            async with client.lock("a", max_hold=1, on_lost=completing(result)):
+            async with client.lock("a", max_hold=1) as grant:
+                result = response_at_loss(grant)
                 await fail_task_group(group_fails)
                 try:
                     await asyncio.wait_for(result, 60)
@@ -55,7 +63,8 @@ def test_loop_around_wait_for_stops_at_once_and_cleans_up(world, argument, group
                                 result if argument == "future" else call(argument != "instant")
                             )
                             await asyncio.wait_for(calling, 60)
-                        await pass_iterations(argument == "future")
+                        # Without this, a loop whose calls never suspend would block the event loop.
+                        await pass_iterations(argument == "future" or sys.version_info >= (3, 12))
                 finally:
                     await asyncio.sleep(30)
                     steps.append("cleaned up")
@@ -66,59 +75,60 @@ def test_loop_around_wait_for_stops_at_once_and_cleans_up(world, argument, group
     world.run(scenario)
 
 
-CHECKS = {
-    "is_set": lambda lock, grant: grant.lost.is_set(),
-    "remaining": lambda lock, grant: not grant.remaining(),
-    "owned": lambda lock, grant: not lock.owned(),
-}
-
-
-@pytest.mark.parametrize("check", CHECKS)
-def test_clean_up_of_a_loop_that_sees_the_loss_itself_is_not_interrupted(world, check):
+@pytest.mark.parametrize(
+    ("check", "group_fails"),
+    [
+        ("lost", False),
+        ("lost", True),
+        ("on_lost", False),
+        ("on_lost", True),
+        ("ensure_held", False),
+    ],
+)
+def test_clean_up_of_a_loop_that_sees_the_loss_itself_is_not_interrupted(world, check, group_fails):
     async def scenario(client):
-        result = asyncio.get_running_loop().create_future()
-        lock, steps = client.lock("a", max_hold=1, on_lost=completing(result)), []
+        flags, steps = [], []
         with pytest.raises(LockLost):
-            async with lock as grant:
+            async with client.lock("a", max_hold=1, on_lost=flags.append) as grant:
+                await fail_task_group(group_fails)
                 try:
-                    while not CHECKS[check](lock, grant):
-                        await asyncio.wait_for(result, 60)
+                    await asyncio.wait_for(response_at_loss(grant), 60)
+                    while not {"lost": grant.lost.is_set, "on_lost": lambda: flags}.get(
+                        check, grant.ensure_held
+                    )():
+                        await asyncio.wait_for(asyncio.sleep(0), 60)
                 finally:
+                    steps.append(bool(flags) or check != "on_lost")
                     await asyncio.wait_for(asyncio.sleep(5), 60)
                     steps.append("cleaned up")
-        return steps
+        return steps, len(flags)
 
-    assert world.run(scenario) == ["cleaned up"]
+    assert world.run(scenario) == ([True, "cleaned up"], 1)
 
 
-def test_block_is_cancelled_again_although_another_task_has_seen_the_loss(world):
+def test_block_is_cancelled_again_unless_it_has_seen_the_event_itself(world):
     async def scenario(client):
-        result = asyncio.get_running_loop().create_future()
-        lock = client.lock("a", max_hold=1, on_lost=completing(result))
         with pytest.raises(LockLost):
-            async with lock as grant:
+            async with client.lock("a", max_hold=1) as grant:
                 watching = asyncio.create_task(grant.lost.wait())
-                await asyncio.wait_for(result, 60)
-                await asyncio.sleep(3_600, lock.token)
+                await asyncio.wait_for(response_at_loss(grant), 60)
+                await asyncio.sleep(3_600, grant.remaining())
         await watching
 
     world.run(scenario)
 
 
 def test_deposed_leader_is_called_again_after_a_dropped_cancellation(world):
-    async def scenario(client):
-        result = asyncio.get_running_loop().create_future()
-
-        async def work(term):
-            if result.done():
-                return "second term"
+    async def work(term):
+        terms.append(term)
+        if len(terms) == 1:
             asyncio.get_running_loop().call_later(1, term._held.mark_lost, "it was deposed")
-            await asyncio.wait_for(result, 60)
-            return await asyncio.sleep(3_600)
+            await asyncio.wait_for(response_at_loss(term), 60)
+            await asyncio.sleep(3_600)
 
-        return await client.election("a").run(work, on_lost=completing(result))
-
-    assert world.run(scenario) == "second term"
+    terms = []
+    world.run(lambda client: client.election("a").run(work))
+    assert len(terms) == 2
 
 
 def test_clean_up_of_the_argument_of_wait_for_is_not_interrupted(world):
@@ -141,10 +151,9 @@ def test_clean_up_of_the_argument_of_wait_for_is_not_interrupted(world):
 
 def test_no_cancellation_follows_a_block_that_has_ended_after_the_drop(world):
     async def scenario(client):
-        result = asyncio.get_running_loop().create_future()
         with pytest.raises(LockLost):
-            async with client.lock("a", max_hold=1, on_lost=completing(result)):
-                await asyncio.wait_for(result, 60)
+            async with client.lock("a", max_hold=1) as grant:
+                await asyncio.wait_for(response_at_loss(grant), 60)
         await asyncio.sleep(1)
         return asyncio.current_task().cancelling()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import sqlite3
+import sys
 import threading
 from collections import Counter
 from contextlib import closing, suppress
@@ -123,6 +124,8 @@ def test_revoked_task_stops_and_cleans_up_although_wait_for_drops_its_cancellati
             await asyncio.wait_for(fetch(partition), 600)
             if not (checks and partition.revoked.is_set()):
                 await asyncio.Event().wait()
+            elif sys.version_info >= (3, 12):
+                await asyncio.sleep(1)  # as the manual advises, for the cancellation that follows
         finally:
             for _ in range(20):
                 await asyncio.sleep(0)

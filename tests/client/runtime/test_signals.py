@@ -115,15 +115,27 @@ def test_waiting_main_thread_handles_a_signal_that_another_thread_has_received(c
     assert cluster.holders("a") == []
 
 
-def test_main_thread_in_leave_handles_a_signal_that_another_thread_has_received(cluster):
-    hanging = """
+HANGING_TASK = """
 client.ring("tasks").configure(partitions=1, handoff=True)
 is_running = threading.Event()
 busy = client.ring("tasks").join("m", run=lambda _: is_running.set() or time.sleep(600))
 is_running.wait()
-signal.signal(signal.SIGTERM, lambda *_: os._exit(7))
+
+def time_out(*_):
+    raise TimeoutError
+
+signal.signal(signal.SIGTERM, time_out)
 """
-    assert run(cluster, f"{PRELUDE}{hanging}{SIGNAL_IN_OTHER_THREAD}busy.leave()").returncode == 7
+LEAVE = """
+try:
+    busy.leave()
+except TimeoutError:
+    os._exit(7)
+"""
+
+
+def test_main_thread_in_leave_handles_a_signal_and_raises_the_handlers_error(cluster):
+    assert run(cluster, PRELUDE + HANGING_TASK + SIGNAL_IN_OTHER_THREAD + LEAVE).returncode == 7
 
 
 def test_wait_ends_although_a_test_has_frozen_the_clock(cluster):

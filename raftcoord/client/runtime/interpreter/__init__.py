@@ -41,6 +41,7 @@ from raftcoord.client.runtime.interpreter.stacks import (
 )
 from raftcoord.client.runtime.interpreter.wait_for import (
     DROPS_CANCELLATIONS,
+    Cancellation,
     StopEvent,
     cancel_task,
 )
@@ -49,6 +50,7 @@ __all__ = [
     "DROPS_CANCELLATIONS",
     "Block",
     "CallSite",
+    "Cancellation",
     "EnteringBlocks",
     "Stack",
     "StopEvent",

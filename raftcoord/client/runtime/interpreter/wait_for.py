@@ -10,8 +10,9 @@ apart. `wait_for` drops a cancellation in the task's next step. Otherwise it fir
 argument, and waits for that to end. So the cancellation was dropped exactly if the call has ended
 after that step, and its argument was not cancelled.
 
-In that step, the task may also have seen the event `lost` or `revoked`, and have begun its clean-up
-by itself. So such an event remembers the tasks that have seen it, and those are left alone.
+In that step, the task may also learn that it must stop, and begin its clean-up by itself. So the
+events `lost` and `revoked` remember the tasks that have seen them, and those are left alone. A
+callback such as `on_lost` may set a flag of the program, so it waits for a step without a drop.
 
 This depends on the names of `wait_for`'s parameters, and on the chain of `cr_await`. That chain
 does not lead into a generator or another task, such as one of `gather`, so a drop there is unseen.
@@ -22,7 +23,7 @@ import inspect
 import sys
 from collections.abc import Callable
 from types import CoroutineType
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 from weakref import WeakSet
 
 DROPS_CANCELLATIONS: Final = sys.version_info < (3, 12)
@@ -54,40 +55,51 @@ class StopEvent(asyncio.Event):
         return any(task in (self._witnesses or ()) for task in tasks)
 
 
-def cancel_task(
-    task: asyncio.Task[Any],
-    message: str,
-    event: StopEvent | None = None,
-    is_wanted: Callable[[], bool] = lambda: True,
-    *,
-    is_repeat: bool = False,
-) -> None:
-    """Cancel a task, and again each time that `wait_for` drops the cancellation.
+class Cancellation(NamedTuple):
+    """A request to cancel a task.
 
-    Args:
+    Attributes:
         event: the other way in which the task can learn that it must stop.
         is_wanted: returns whether a dropped cancellation still needs to be repeated.
-        is_repeat: whether an earlier one was dropped.
+        announce: called at least once, if possible just before the task gets the cancellation.
     """
+
+    message: str
+    event: StopEvent | None = None
+    is_wanted: Callable[[], bool] = lambda: True
+    announce: Callable[[], object] = lambda: None
+
+
+def cancel_task(task: asyncio.Task[Any], request: Cancellation, *, is_repeat: bool = False) -> None:
+    """Cancel a task, and again each time that `wait_for` drops the cancellation."""
     call = _pending_call(task) if DROPS_CANCELLATIONS else None
-    if not task.cancel(message) or call is None:
-        return
-    arguments = inspect.getcoroutinelocals(call)
+    arguments = {} if call is None else inspect.getcoroutinelocals(call)
     awaited = arguments.get("fut")
-    if arguments.get("timeout") is None or not asyncio.isfuture(awaited):
-        return  # without a timeout, `wait_for` only awaits its argument
+    # Without a timeout, `wait_for` only awaits its argument.
+    if call is None or arguments.get("timeout") is None or not asyncio.isfuture(awaited):
+        task.cancel(request.message)
+        request.announce()
+        return
 
-    def repeat_if_dropped() -> None:
+    def before_step() -> None:
+        if not awaited.done() or awaited.cancelled():
+            request.announce()
+
+    def after_step() -> None:
         has_ended = inspect.getcoroutinestate(call) == inspect.CORO_CLOSED
-        is_stopping = event is not None and event.has_witness(task, awaited)
-        if has_ended and not awaited.cancelled() and not is_stopping and is_wanted():
+        is_stopping = request.event is not None and request.event.has_witness(task, awaited)
+        if has_ended and not awaited.cancelled() and not is_stopping and request.is_wanted():
             task.uncancel()
-            cancel_task(task, message, event, is_wanted, is_repeat=True)
+            cancel_task(task, request, is_repeat=True)
+        else:
+            request.announce()
 
+    task.get_loop().call_soon(before_step)
+    task.cancel(request.message)  # schedules the task's step, unless it is scheduled already
     # An argument that never suspends would be done before each of our cancellations arrives.
     if is_repeat and isinstance(awaited, asyncio.Task) and _is_unstarted(awaited.get_coro()):
-        awaited.cancel(message)
-    task.get_loop().call_soon(repeat_if_dropped)  # after the task's step, which is scheduled by now
+        awaited.cancel(request.message)
+    task.get_loop().call_soon(after_step)
 
 
 def _is_unstarted(call: object) -> bool:
