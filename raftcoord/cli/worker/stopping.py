@@ -13,7 +13,7 @@ from typing import Final, NoReturn
 from raftcoord.cli.common import warn
 from raftcoord.cli.worker import output
 from raftcoord.client.runtime import threads, waits
-from raftcoord.system import reset_signals_in_forked_children
+from raftcoord.system import hold_signals_during_forks
 
 ECHO: Final = 0.5
 """Seconds in which the same signal counts once. `timeout` sends it to its child and its group."""
@@ -34,7 +34,7 @@ class Stop:
         self._lock = threading.Lock()
         self._first: tuple[int, float] | None = None
         """The first signal, and its time."""
-        reset_signals_in_forked_children(lambda: [signal.SIGTERM], _reset_signals)
+        hold_signals_during_forks(lambda: [signal.SIGTERM], _reset_signals)
 
     def take_signals(self) -> None:
         """Install the handlers of SIGTERM and SIGINT."""

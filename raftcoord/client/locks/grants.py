@@ -153,7 +153,8 @@ class BaseLock(Handle, Generic[G]):
         """Return the caller's latest grant, or else one left by a finished task, job or thread.
 
         Of several left grants it returns the oldest: if that one is lost, a later one belongs to
-        another request. Only a query by a job gets the latest that its thread has left.
+        another request. Only a query by a job gets the latest that its thread has left. A subtask
+        gets the latest that a helper has acquired for its creator, as for a dispatcher's worker.
         """
         caller = self._owners.caller(self._spec)
         for grant in reversed(grants):
@@ -165,6 +166,8 @@ class BaseLock(Handle, Generic[G]):
         left = [grant for grant in held if grant._hold.is_left_to(caller, self._requests)]
         if not left:
             return None
+        if inherited := [grant for grant in left if grant._hold.is_inherited_by(caller)]:
+            return inherited[-1]
         return left[-1] if not to_release and left[-1]._hold.is_of_thread(caller) else left[0]
 
     def _current_grant(self) -> G:
