@@ -1,7 +1,7 @@
 """raftcoord: locks, hash rings and two-phase commit, coordinated through one Raft log.
 
 - `Client`, `AsyncClient`: the clients.
-- `Saga`, `StepRefused`: functions that are all done or all undone.
+- `Saga`, `StepRefused`, `Message`: functions that are all done or all undone.
 - `LockTimeout`, `Unavailable` and the other exceptions that most programs catch.
 - `raftcoord.client`: the clients' results, options and further exceptions.
 - `raftcoord.simple`: three small classes for a lock, a transaction and a hash ring.
@@ -51,6 +51,7 @@ _FROM_CLIENT = (
     "Client",
     "LockLost",
     "LockTimeout",
+    "Message",
     "Misused",
     "NotOwner",
     "Saga",
@@ -64,6 +65,7 @@ if TYPE_CHECKING:
         Client,
         LockLost,
         LockTimeout,
+        Message,
         Misused,
         NotOwner,
         Saga,
@@ -76,6 +78,7 @@ if TYPE_CHECKING:
         "Client",
         "LockLost",
         "LockTimeout",
+        "Message",
         "Misused",
         "NotOwner",
         "Saga",

@@ -8,12 +8,12 @@ import asyncio
 import json
 import logging
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from typing import Any
 
 from raftcoord.client import Message, Saga, StepRefused
 from raftcoord.testing import MemoryCluster
+from tests.project.reader import blocks
 
 FAILING = "order-1", "order-2", "order-3"
 REFUSED = "order-4"
@@ -80,16 +80,9 @@ def main() -> None:
         def capture_envelope(self, envelope: Any) -> None:
             events.extend(filter(None, [envelope.get_event()]))
 
-    @contextmanager
-    def reported(message: Message) -> Iterator[None]:
-        with sentry_sdk.isolation_scope() as scope:
-            scope.clear_breadcrumbs()  # in asyncio, all runs add to those of the worker
-            scope.set_tag("run", message.key)
-            try:
-                yield
-            except Exception:
-                sentry_sdk.capture_exception()
-                raise
+    guide: dict[str, Any] = {}
+    exec(blocks("docs/guides/sagas-in-production.md")[-1], guide)
+    reported = guide["reported"]
 
     def mark(order: str) -> None:
         sentry_sdk.set_tag("order", order)

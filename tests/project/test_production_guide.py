@@ -20,7 +20,7 @@ from tests.project.leftovers import unfinished
 from tests.project.reader import DOCS, blocks
 
 PAGE = "docs/guides/sagas-in-production.md"
-SAGAS, VIEWS, WORKER, RETIRED = blocks(PAGE)
+SAGAS, VIEWS, WORKER, RETIRED, _ = blocks(PAGE)  # tests/contrib/failing_runs.py runs the last
 EXIT_TIME = 5
 """Seconds that the unit and the manifest allow after `--stop-timeout`."""
 SETTINGS = """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import json
+import logging
 from collections.abc import Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
@@ -15,10 +16,12 @@ from raftcoord.client import Client, Message, Misused, StepRefused
 from raftcoord.client.runtime.callables import display_name, ensure_finished, is_coroutine_function
 from raftcoord.client.sagas.adapters import StepFunction
 from raftcoord.client.sagas.functions import Function, StepDatabase
-from raftcoord.contrib.sql.recovery import recover
+from raftcoord.contrib.sql.recovery import recover, rejections
 from raftcoord.contrib.sql.sources import async_connected, connected, source_of
 from raftcoord.contrib.sql.steps import Step, async_step, step
 from raftcoord.saga_hooks import is_hook
+
+_log = logging.getLogger("raftcoord.relay")
 
 
 class Database(StepDatabase):
@@ -29,8 +32,8 @@ class Database(StepDatabase):
 
     `raftcoord worker` also relays this database's outbox, on a blocking connection outside the
     pool. For an asynchronous engine, it opens the engine's URL with psycopg, PyMySQL or sqlite3,
-    without its `connect_args`. It cannot do so for psycopg2, for a pool of asyncpg, or for a
-    function that opens an asynchronous connection: pass the worker `--database` then.
+    without its `connect_args`. It does not call a pool's `configure`. It cannot relay through
+    psycopg2, or a function that opens an asynchronous connection: pass the worker `--database`.
 
     Example:
         shop = sql.Database("default")
@@ -42,7 +45,8 @@ class Database(StepDatabase):
         source: an alias in Django's `DATABASES`; a SQLAlchemy engine or sessionmaker; a pool of
             psycopg or asyncpg; or a function that returns a new connection, or a context manager
             for one. An asynchronous source needs coroutine functions, and a blocking one needs
-            plain functions. A pool of psycopg is opened at its first use.
+            plain functions. A pool of psycopg is opened at its first use. A pool of asyncpg belongs
+            to its event loop, so it does not suit `raftcoord worker`.
 
     Raises Malformed for a single connection or session, which concurrent runs would share.
     """
@@ -75,7 +79,10 @@ class Database(StepDatabase):
         # A second connection would not see a database in memory.
         opening = self.connect_relay() if self._source.is_async else connected(self._source.open())
         with opening as connection:
-            recover(client, connection, wait=0)
+            for part in recover(client, connection, wait=0):
+                if part.outcome in ("rejected", "duplicate"):
+                    cause = rejections(connection).get(part.gid, "its key names an earlier run")
+                    _log.warning("%s: the row %s has begun nothing: %s", self, part.gid, cause)
 
     def _in_thread(self, blocking: StepFunction) -> StepFunction:
         return self._source.in_thread(blocking)

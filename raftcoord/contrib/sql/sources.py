@@ -90,7 +90,8 @@ def source_of(given: Any) -> Source:
     maker = getattr(given, "session_factory", given)  # a scoped session has one
     if hasattr(maker, "class_") and hasattr(maker, "kw"):
         is_async = hasattr(maker.class_, "sync_session_class")
-        return _Alchemy(maker, lambda: maker.kw.get("bind"), is_async=is_async)
+        # With a new session, work on a scoped session itself would miss the step's transaction.
+        return _Alchemy(given, lambda: maker.kw.get("bind"), is_async=is_async)
     if hasattr(given, "cursor") or hasattr(given, "exec_driver_sql") or is_session(given):
         remedy = f'; pass its alias, "{given.alias}"' if is_django(given) else ""
         raise _unsuitable(f"concurrent runs cannot share one {kind_of(given)}{remedy}")
@@ -249,7 +250,8 @@ class _AsyncPool(Source):
 
 class _Function(Source):
     def __init__(self, function: Callable[[], Any]) -> None:
-        self.label = f"the database of {display_name(function)}()"
+        name = display_name(function)
+        self.label = f"the database of {'a lambda' if name == '<lambda>' else f'{name}()'}"
         is_generator = inspect.isasyncgenfunction(inspect.unwrap(function))
         self.is_async = True if is_generator or is_coroutine_function(function) else None
         self._function = function

@@ -329,3 +329,18 @@ def test_relay_names_what_sqlalchemy_lacks(database, monkeypatch):
     with pytest.raises(Misused, match="package psycopg") as raised:
         postgres.check_relay()
     assert "hunter2" not in f"{raised.value} {postgres} {postgres!r}"
+
+
+@on("sqlite")
+def test_work_on_a_scoped_session_itself_belongs_to_the_step(database, raftcoord_client):
+    database.do("create table notes (text)")
+    session = scoped_session(sessionmaker(database.engine()))
+    saga = Saga("order")
+
+    @saga.step(db=sql.Database(session))
+    def note(message, db):
+        session.execute(import_module("sqlalchemy").text("insert into notes values ('a')"))
+
+    note.undo(lambda message, db: None)
+    saga.run(raftcoord_client, wait=0)
+    assert database.do("select text from notes") == [("a",)]
