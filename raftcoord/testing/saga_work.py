@@ -18,7 +18,7 @@ from raftcoord.testing.cluster import MemoryCluster
 CONCURRENCY: Final = 1
 """Runs at a time. With more, chance would decide which order gets the last piece, and their
 transactions would mix on the one connection of a SQLite database in memory."""
-_log: Final = logging.getLogger("raftcoord.testing")
+_log: Final = logging.getLogger("raftcoord.sagas")
 
 
 class SagaWork:

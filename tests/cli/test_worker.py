@@ -100,6 +100,7 @@ def await_steps(folder):
 def test_a_signal_lets_the_running_steps_finish(start, runs, tmp_path, raftcoord_client, number):
     worker = start("app:plain", "app:coroutines")
     await_steps(tmp_path)
+    assert "relays no outbox" in worker.log()
     worker.process.send_signal(number)  # `timeout` sends each signal twice
     worker.stop(number)
     (tmp_path / "go").touch()

@@ -144,7 +144,9 @@ def test_what_cannot_be_relayed_is_a_usage_error(start, arguments, named):
 
 @pytest.mark.parametrize("remedy", [("--no-relay",), ("--database", SHOP)])
 def test_either_remedy_lifts_the_refusal(start, remedy):
-    start("app:awaits", *remedy).expect("the worker runs")
+    worker = start("app:awaits", *remedy)
+    worker.expect("the worker runs")
+    assert ("check that a --database names it" in worker.log()) == ("--database" in remedy)
 
 
 class Scripted(Database):

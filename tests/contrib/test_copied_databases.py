@@ -15,8 +15,8 @@ from click.testing import CliRunner
 
 from raftcoord.cli import main as cli
 from raftcoord.client import Client, Message
+from raftcoord.client.sagas.messages import KEY_MARK
 from raftcoord.contrib import postgres
-from raftcoord.contrib.sql.outbox import KEY_MARK
 from raftcoord.errors import GuardFailed
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for

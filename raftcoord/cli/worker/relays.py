@@ -152,7 +152,9 @@ class Relay:
     def _give_up(self, error: Malformed) -> None:
         """Report a driver that has no recovery, which no retry would change."""
         if self._is_optional:
-            _log.info("%s is left to %s: %s", self.label, OPTION, error)
+            _log.warning(
+                "%s is not relayed: %s; check that a %s names it", self.label, error, OPTION
+            )
         else:
             _log.error("%s is not relayed, because %s: %s", self.label, error, _REMEDY)
 
@@ -200,6 +202,7 @@ def declared_by(sagas: Mapping[Saga, str], *, has_dsns: bool) -> list[Relay]:
         except Misused as error:
             if not has_dsns:
                 raise click.UsageError(f"{name}: {error.detail}; {_REMEDY}") from None
+            _log.warning("%s; check that a %s names it", error.detail, OPTION)
         else:
             relays.append(Relay(str(db), _Declared(db), is_optional=has_dsns))
     return relays

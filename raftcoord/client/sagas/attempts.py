@@ -188,7 +188,7 @@ class Attempts:
                 self._late_results.pop((saga.id, name), None)
                 # Only a vote that is recorded under the same lock rules out a later attempt.
                 if is_plain_refusal and grant.remaining():
-                    put_bounded(self._sure_refusals, saga._view["uid"], name)
+                    put_bounded(self._sure_refusals, message.uid or "", name)
             else:
                 await resolve(saga.wait(0))
         except Forgotten:

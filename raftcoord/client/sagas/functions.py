@@ -66,6 +66,10 @@ class SagaStep:
             allowed = "sql.Database(...), from raftcoord.contrib"  # type: ignore[unreachable]
             text = f"db must be {allowed}, not a {type(db).__name__}"
             raise arguments.WrongType(text, field="db", allowed=allowed)
+        if isinstance(function, SagaStep) and function._db is not None:
+            if db is None:
+                raise _needs_database(function, field="db")
+            function = function._function
         self._function = function
         self._db = db
         self._do = function if db is None else db._once(function)
@@ -83,6 +87,8 @@ class SagaStep:
         repeat: find the step's work by `message.idempotency_key`.
         """
         if self._db is None:
+            if isinstance(function, SagaStep) and function._db is not None:
+                raise _needs_database(function, field="undo")
             self._undo = function
             return function
         if function in (self, self._function):
@@ -90,11 +96,18 @@ class SagaStep:
             allowed = "another function"
             raise Malformed(f"{text} its work again: pass {allowed}", field="undo", allowed=allowed)
         check_callback("undo", function, awaited=True)
-        self._undo = self._db._once(function)
+        self._undo = self._db._once(inner(function))
         return function
 
     def _has_undo(self) -> bool:
         return self._undo is not _no_undo
+
+
+def _needs_database(step: SagaStep, *, field: str) -> Malformed:
+    text = (
+        f"step {display_name(step._function)} has db=, and would run outside its transaction here"
+    )
+    return Malformed(f"{text}: use it only in a step with db=", field=field, allowed="db=")
 
 
 def inner(function: Function) -> Function:

@@ -16,6 +16,8 @@ from raftcoord.errors import Malformed
 
 MIN_SECRET: Final = 16
 """Bytes of the shortest secret that a node accepts."""
+KEY_MARK: Final = "raftcoord/outbox/"
+"""Part of the key of every row of an outbox, between the sender's prefix and a UUID."""
 
 
 class Message(msgspec.Struct, frozen=True):
@@ -91,8 +93,15 @@ class Message(msgspec.Struct, frozen=True):
 
     def _key_for(self, request: str) -> str:
         # The derivation is a stored format: a later version must find the work of this one.
-        run = self.uid or f"{self.cluster}/{self.transaction}"
-        return str(uuid.uuid5(uuid.NAMESPACE_URL, f"raftcoord:{run}/{request}/{self.participant}"))
+        name = f"raftcoord:{self._work_id()}/{request}/{self.participant}"
+        return str(uuid.uuid5(uuid.NAMESPACE_URL, name))
+
+    def _work_id(self) -> str:
+        """Return what all requests for the same work have in common."""
+        # An outbox row can become several transactions. Other keys may be reused for new work.
+        if self.ask is None and self.key is not None and KEY_MARK in self.key:
+            return self.key
+        return self.uid or f"{self.cluster}/{self.transaction}"
 
 
 class SupportsItems(Protocol):

@@ -7,21 +7,27 @@ import json
 import logging
 from collections.abc import Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import asdict, replace
 
-from raftcoord import arguments
+from raftcoord import arguments, system
 from raftcoord.client import Client, Message, Misused, StepRefused
 from raftcoord.client.runtime.callables import display_name, ensure_finished, is_coroutine_function
 from raftcoord.client.sagas.adapters import StepFunction
 from raftcoord.client.sagas.functions import Function, StepDatabase
+from raftcoord.client.transactions import DROPPED
+from raftcoord.contrib.sql.orms.wrappers import is_django
+from raftcoord.contrib.sql.outbox import to_json_value
 from raftcoord.contrib.sql.recovery import recover, rejections
 from raftcoord.contrib.sql.sources import async_connected, connected, source_of
 from raftcoord.contrib.sql.steps import Step, async_step, step
+from raftcoord.errors import Malformed
 from raftcoord.saga_hooks import is_hook
 
-_log = logging.getLogger("raftcoord.relay")
+_DEAD_HOST: Final = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_USER_TIMEOUT": 30_000}
+"""Options of the relay's socket, as in `tx recover --follow`. TCP's own limit is two hours."""
+_log = logging.getLogger("raftcoord.sagas")
 
 
 class Database(StepDatabase):
@@ -73,7 +79,7 @@ class Database(StepDatabase):
 
     def connect_relay(self) -> AbstractContextManager[Any]:
         """Return a context manager for a connection that suits `recover`. Raises Misused."""
-        return self._source.relay()()
+        return _watched(self._source.relay()())
 
     def _recover(self, client: Client) -> None:
         # A second connection would not see a database in memory.
@@ -92,18 +98,20 @@ class Database(StepDatabase):
         count = self._count_arguments(function)
 
         def blocking(message: Message) -> Any:
+            result = None
             with connected(source.open()) as db, step(db, message) as current, _checked(current):
                 if current.do or current.undo:
-                    result = function(*(_given(current), db)[:count])
-                    _keep(current, ensure_finished(function, result))
-            return _outcome(current)
+                    returned = function(*(_given(current), db)[:count])
+                    result = _keep(current, ensure_finished(function, returned))
+            return _outcome(current, result)
 
         async def asynchronous(message: Message) -> Any:
+            result = None
             async with async_connected(source.open()) as db, async_step(db, message) as current:
                 with _checked(current):
                     if current.do or current.undo:
-                        _keep(current, await function(_given(current), db))
-            return _outcome(current)
+                        result = _keep(current, await function(_given(current), db))
+            return _outcome(current, result)
 
         is_async = is_coroutine_function(function)
         if source.is_async not in (None, is_async):
@@ -120,7 +128,13 @@ class Database(StepDatabase):
     def _count_arguments(self, function: Function) -> int:
         """Return 2 if a function takes the message and the connection, or 1. Raises WrongType."""
         signature = inspect.signature(function)
-        for count in (2,) if self._source.passes_connection else (2, 1):
+        counts: tuple[int, ...] = (2,)
+        if not self._source.passes_connection:
+            second = list(signature.parameters.values())[1:2]
+            # An option such as `pieces=1` must not get the connection.
+            is_option = any(each.default is not each.empty and each.name != "db" for each in second)
+            counts = (1,) if is_option else (2, 1)
+        for count in counts:
             try:
                 signature.bind(*range(count))
             except TypeError:
@@ -128,6 +142,18 @@ class Database(StepDatabase):
             return count
         text = f"{display_name(function)} has db=, so it must take the message and the connection"
         raise arguments.WrongType(text, field="db", allowed="function(message, db)")
+
+
+@contextmanager
+def _watched(opening: AbstractContextManager[Any]) -> Iterator[Any]:
+    """Yield a connection that notices a dead host, if its driver shows its socket."""
+    with opening as connection:
+        if is_django(connection):
+            connection.ensure_connection()
+        inner = connection.connection if is_django(connection) else connection
+        if hasattr(inner, "fileno"):
+            system.keep_alive_by_number(inner.fileno(), _DEAD_HOST)
+        yield connection
 
 
 class _StepMessage(Message, frozen=True):
@@ -178,14 +204,23 @@ def _checked(current: Step) -> Iterator[None]:
         current.refuse(str(refusal.result) if is_hook(message.participant) else refusal.result)
 
 
-def _keep(current: Step, result: Any) -> None:
-    if current.message.decision is None:  # nothing reads the result of an undo or a hook
-        current.result = result
+def _keep(current: Step, result: Any) -> Any:
+    """Store a step's result with its work. Return `DROPPED` instead if it is not JSON."""
+    if current.message.decision is not None:
+        return None  # nothing reads the result of an undo or a hook
+    try:
+        to_json_value("result", result)
+    except Malformed as error:  # as with `return Order.objects.create()`; a retry would fail too
+        text = "dropped the result of step %s of %s: %s"
+        _log.warning(text, current.message.participant, current.message.key, error)
+        return DROPPED
+    current.result = result
+    return result
 
 
-def _outcome(current: Step) -> Any:
+def _outcome(current: Step, kept: Any) -> Any:
     """Return the stored result, which is the same in a repeat. Raises StepRefused."""
     result = json.loads(current.response.body)
     if current._is_refused:
         raise StepRefused(result)
-    return result
+    return DROPPED if kept is DROPPED else result

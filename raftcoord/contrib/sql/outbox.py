@@ -22,6 +22,7 @@ from raftcoord.client.options import (
     check_known,
     parse_transaction_options,
 )
+from raftcoord.client.sagas.messages import KEY_MARK
 from raftcoord.client.sagas.steps import Saga, new_run
 from raftcoord.client.transactions import SAGA_TIMEOUT
 from raftcoord.commands import Ask, TransactionBounds
@@ -34,8 +35,6 @@ from raftcoord.validation.bodies import body_of
 from raftcoord.validation.callback_urls import InvalidUrl, parse
 from raftcoord.validation.option_fields import OptionFields
 
-KEY_MARK: Final = "raftcoord/outbox/"
-"""Part of the key of every row, between the sender's prefix and a UUID."""
 MIN_RETENTION: Final = 600_000
 """Milliseconds for which a saga's key must prevent a second run by a recovery that was delayed."""
 _RETENTION: Final = TransactionBounds.RETENTION / 1000

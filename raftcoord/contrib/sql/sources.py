@@ -9,6 +9,7 @@ import asyncio
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import Future
 from contextlib import (
     AbstractContextManager,
     asynccontextmanager,
@@ -16,6 +17,7 @@ from contextlib import (
     contextmanager,
     nullcontext,
 )
+from contextvars import copy_context
 from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
@@ -23,6 +25,8 @@ from typing import Any, Final
 
 from raftcoord import arguments
 from raftcoord.client import Misused
+from raftcoord.client.runtime import threads
+from raftcoord.client.runtime.background import shielded
 from raftcoord.client.runtime.callables import display_name, is_coroutine_function
 from raftcoord.client.sagas.adapters import resolve
 from raftcoord.contrib.sql.orms.wrappers import is_django, is_session, kind_of
@@ -67,10 +71,33 @@ class Source(ABC):
 
     def in_thread(self, blocking: Callable[..., Any]) -> Callable[..., Any]:
         """Return a coroutine function that makes a blocking call in a suitable thread."""
-        return partial(asyncio.to_thread, blocking)
+        return partial(_in_new_thread, blocking)
 
     def _cannot_relay(self, reason: str) -> Misused:
         return Misused(f"the outbox of {self.label} cannot be relayed: {reason}", reason="setup")
+
+
+async def _in_new_thread(blocking: Callable[[Any], Any], message: Any) -> Any:
+    """Await a call, and end only with it, even after a cancellation.
+
+    With `asyncio.to_thread`, the calls to a database that is down would take all threads of the
+    loop's executor, and so delay other sagas.
+    """
+    job = Future[Any]()
+    job.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            job.set_result(blocking(message))
+        except BaseException as error:  # noqa: BLE001  # re-raised by `job.result`
+            job.set_exception(error)
+
+    threads.start("raftcoord-saga", copy_context().run, run)
+    ended = asyncio.wrap_future(job)
+    try:
+        return await shielded(ended)
+    finally:
+        await asyncio.wait([ended])
 
 
 def source_of(given: Any) -> Source:
@@ -97,6 +124,8 @@ def source_of(given: Any) -> Source:
         raise _unsuitable(f"concurrent runs cannot share one {kind_of(given)}{remedy}")
     if not callable(given):
         raise _unsuitable(f"{kind_of(given)} opens no connection")
+    if inspect.isgeneratorfunction(given) or inspect.isasyncgenfunction(given):
+        raise _unsuitable(f"{display_name(given)} yields, so wrap it with contextlib")
     return _Function(given)
 
 

@@ -20,7 +20,7 @@ from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import entered, scope
 from raftcoord.contrib.sql.operations.driver import Barrier, Discard, Driver
 from raftcoord.contrib.sql.orms.state import Sessions, check_autocommit, savepoint, transaction
-from raftcoord.contrib.sql.outbox import KEY_MARK, as_stored, to_json_value
+from raftcoord.contrib.sql.outbox import as_stored, to_json_value
 from raftcoord.contrib.sql.responses import StepResponse
 from raftcoord.saga_hooks import is_hook
 
@@ -158,11 +158,7 @@ def _identify(message: object) -> Barrier:
     if not isinstance(message, Message):
         text = f"message must be the result of receive(), not {type(message).__name__}"
         raise arguments.WrongType(text, field="message", allowed="Message")
-    identity = message.uid or f"{message.cluster}/{message.transaction}"
-    # An outbox row can become several transactions. Other keys may be reused for new work.
-    if message.ask is None and message.key is not None and KEY_MARK in message.key:
-        identity = message.key
-    return Barrier(identity, message.participant, message.cluster, message.transaction)
+    return Barrier(message._work_id(), message.participant, message.cluster, message.transaction)
 
 
 @contextmanager

@@ -114,3 +114,12 @@ def test_step_that_returns_its_result_after_the_timeout_is_done(cluster, client)
     order = Outcomes(b=[lambda _: cluster.advance(11) or "charge 1"])
     order.run(client)
     assert order.outcomes == ["b done", "x done"]
+
+
+def test_each_delivery_of_an_outbox_message_has_the_same_key():
+    deliveries = [
+        Message("test", number, "mail", decision="commit", uid=str(number), key=key)
+        for number, key in enumerate(["raftcoord/outbox/a", "raftcoord/outbox/a", "a", "a"])
+    ]
+    assert len({each.idempotency_key for each in deliveries[:2]}) == 1
+    assert len({each.idempotency_key for each in deliveries}) == 3

@@ -44,7 +44,8 @@ MESSAGE_ALONE: Final = (
 )
 
 STEP_ENDS_ITSELF: Final = (
-    "a step ends its own transaction: do not commit or roll back, but call step.refuse()"
+    "a step ends its own transaction: do not commit or roll back. To discard its work, raise"
+    " StepRefused, or in the block of sql.step call step.refuse()"
 )
 
 

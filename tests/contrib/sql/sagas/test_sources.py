@@ -1,7 +1,9 @@
 """`sql.Database` takes its connections from each kind of source, and returns them."""
 
 import asyncio
+import socket
 import sys
+import threading
 from collections.abc import Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
 from functools import partial
@@ -18,7 +20,7 @@ from sqlalchemy.ext.asyncio import (
 )
 from sqlalchemy.orm import scoped_session, sessionmaker
 
-from raftcoord.client import Misused, Saga, StepRefused
+from raftcoord.client import Malformed, Misused, Saga, StepRefused
 from raftcoord.contrib import sql
 from raftcoord.coroutines import complete
 from tests.cluster.harness import wait_for
@@ -344,3 +346,70 @@ def test_work_on_a_scoped_session_itself_belongs_to_the_step(database, raftcoord
     note.undo(lambda message, db: None)
     saga.run(raftcoord_client, wait=0)
     assert database.do("select text from notes") == [("a",)]
+
+
+def test_result_that_is_not_json_is_dropped(database, raftcoord_client, caplog):
+    saga = Saga("order")
+    db = sql.Database(partial(database._connect, database.drivers[0], autocommit=False))
+    saga.step(lambda message, db: object(), name="a", db=db).undo(lambda message, db: None)
+    run = saga.run(raftcoord_client, wait=0)
+    assert (run.decision, run.dropped_results) == ("commit", ["a"])
+    assert "dropped the result of step a" in caplog.text
+
+
+@on("sqlite")
+def test_djangos_connection_fills_no_optional_parameter(database, raftcoord_client):
+    saga, db = Saga("order"), sql.Database(database.connect("django").alias)
+    saga.step(lambda message, pieces=1: pieces, name="a", db=db).undo(lambda message: None)
+    assert saga.run(raftcoord_client, wait=0).results == {"a": 1}
+
+
+@on("sqlite")
+def test_step_with_a_database_is_reused_only_with_one(database, raftcoord_client):
+    wrapper = database.connect("django")
+    first, second, db = Saga("first"), Saga("second"), sql.Database(wrapper.alias)
+    step = first.step(lambda message: wrapper.in_atomic_block, name="a", db=db)
+    with pytest.raises(Malformed, match="outside its transaction"):
+        second.step(step, name="a")
+    with pytest.raises(Malformed, match="outside its transaction"):
+        first.step(print).undo(step)
+    second.step(step, name="a", db=db).undo(lambda message: None)
+    assert second.run(raftcoord_client, wait=0).results == {"a": True}
+
+
+@on("sqlite")
+def test_generator_is_no_source(database):
+    def get_db():
+        yield database.connect()
+
+    with pytest.raises(Malformed, match="get_db yields"):
+        sql.Database(get_db)
+
+
+@on("sqlite")
+def test_hanging_calls_under_an_async_client_take_no_shared_threads(database, raftcoord_cluster):
+    runs = 40  # the default executor has at most 32 threads
+    together = threading.Barrier(runs, timeout=60)
+
+    def connect():
+        together.wait()
+        raise ConnectionError
+
+    async def main(client):
+        for _ in range(runs):
+            await saga.start(client)
+        await saga.work(client, once=True, concurrency=runs)
+
+    saga = Saga("order")
+    saga.step(lambda *_: None, name="a", db=sql.Database(connect)).undo(lambda *_: None)
+    serve(raftcoord_cluster, "async", main)
+    assert not together.broken
+
+
+@on("sqlite")
+def test_relay_notices_a_dead_host(database):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        db = sql.Database(partial(socket.create_connection, server.getsockname()))
+        with db.connect_relay() as connection:
+            assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+            assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 30_000
