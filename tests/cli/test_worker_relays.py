@@ -190,7 +190,7 @@ def test_a_hanging_database_is_logged_and_gets_only_part_of_the_stop_timeout(
     monkeypatch.setattr(relays, "STALLED_AFTER", 0.03)
     monkeypatch.setattr(relays, "FINISH_TIMEOUT", 3_600)
     monkeypatch.setattr(threading.Timer, "start", lambda _: None)  # it would end this process
-    monkeypatch.setattr("raftcoord.cli.worker.stopping.reset_signals_in_forked_children", print)
+    monkeypatch.setattr("raftcoord.cli.worker.stopping.hold_signals_during_forks", print)
     stop, responds = Stop(0.1), threading.Event()
     hanging = [relays.Relay("shop", Scripted(responds.wait))]
     with relays.relaying(hanging, stop, prefix="", nodes=raftcoord_cluster.address, ca=None):

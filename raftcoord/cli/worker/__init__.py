@@ -123,9 +123,7 @@ def worker(
         if relayed:
             warn(f"the worker relays {', '.join(relay.label for relay in relayed)}")
         elif not no_relay:
-            warn(
-                f"the worker relays no outbox; for sql.saga, pass {relays.OPTION} or run `tx recover`"
-            )
+            warn(f"the worker relays no outbox; sql.saga needs {relays.OPTION} or `tx recover`")
         with relays.relaying(relayed, stop, prefix=prefix, nodes=nodes, ca=ca):
             running.work_until_stopped(list(sagas), concurrency, stop, nodes=nodes, ca=ca)
     except RaftcoordError as error:

@@ -70,8 +70,8 @@ class SagaStep:
             if db is None:
                 raise _needs_database(function, field="db")
             function = function._function
-        self._function = function
-        self._db = db
+        self._function: Function = function
+        self._db: StepDatabase | None = db
         self._do = function if db is None else db._once(function)
         self._undo: StepFunction = _no_undo
         self._retired = retired
