@@ -16,7 +16,6 @@ from raftcoord.client import Client, Message, Misused, StepRefused
 from raftcoord.client.runtime.callables import display_name, ensure_finished, is_coroutine_function
 from raftcoord.client.sagas.adapters import StepFunction
 from raftcoord.client.sagas.functions import Function, StepDatabase
-from raftcoord.client.transactions import DROPPED
 from raftcoord.contrib.sql.orms.wrappers import is_django
 from raftcoord.contrib.sql.outbox import to_json_value
 from raftcoord.contrib.sql.recovery import recover, rejections
@@ -98,20 +97,19 @@ class Database(StepDatabase):
         count = self._count_arguments(function)
 
         def blocking(message: Message) -> Any:
-            result = None
             with connected(source.open()) as db, step(db, message) as current, _checked(current):
                 if current.do or current.undo:
                     returned = function(*(_given(current), db)[:count])
-                    result = _keep(current, ensure_finished(function, returned))
-            return _outcome(current, result)
+                    _keep(current, ensure_finished(function, returned))
+            return _outcome(current)
 
         async def asynchronous(message: Message) -> Any:
-            result = None
             async with async_connected(source.open()) as db, async_step(db, message) as current:
                 with _checked(current):
                     if current.do or current.undo:
-                        result = _keep(current, await function(_given(current), db))
-            return _outcome(current, result)
+                        returned = await function(_given(current), db)
+                        _keep(current, ensure_finished(function, returned))
+            return _outcome(current)
 
         is_async = is_coroutine_function(function)
         if source.is_async not in (None, is_async):
@@ -204,23 +202,21 @@ def _checked(current: Step) -> Iterator[None]:
         current.refuse(str(refusal.result) if is_hook(message.participant) else refusal.result)
 
 
-def _keep(current: Step, result: Any) -> Any:
-    """Store a step's result with its work. Return `DROPPED` instead if it is not JSON."""
+def _keep(current: Step, result: Any) -> None:
+    """Store a step's result with its work. Raises Malformed: its undo may need that result."""
     if current.message.decision is not None:
-        return None  # nothing reads the result of an undo or a hook
+        return  # nothing reads the result of an undo or a hook
     try:
         to_json_value("result", result)
-    except Malformed as error:  # as with `return Order.objects.create()`; a retry would fail too
-        text = "dropped the result of step %s of %s: %s"
-        _log.warning(text, current.message.participant, current.message.key, error)
-        return DROPPED
+    except Malformed as error:
+        error.add_note("The step is rolled back. Return a row's id, and not its object.")
+        raise
     current.result = result
-    return result
 
 
-def _outcome(current: Step, kept: Any) -> Any:
+def _outcome(current: Step) -> Any:
     """Return the stored result, which is the same in a repeat. Raises StepRefused."""
     result = json.loads(current.response.body)
     if current._is_refused:
         raise StepRefused(result)
-    return DROPPED if kept is DROPPED else result
+    return result

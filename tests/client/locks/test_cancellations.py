@@ -106,6 +106,26 @@ def test_clean_up_of_a_loop_that_sees_the_loss_itself_is_not_interrupted(world, 
     assert world.run(scenario) == ([True, "cleaned up"], 1)
 
 
+@pytest.mark.parametrize("answers", ["in the next iteration", "always first"])
+def test_block_stops_although_each_response_meets_a_cancellation(world, answers):
+    class Unstoppable(asyncio.Future):
+        pass
+
+    async def scenario(client):
+        loop, flags, rounds = asyncio.get_running_loop(), [], []
+        new_future = Unstoppable if answers == "always first" else asyncio.Future
+        with pytest.raises(LockLost):
+            async with client.lock("a", max_hold=1, on_lost=flags.append) as grant:
+                await asyncio.wait_for(response_at_loss(grant), 60)
+                while not flags and len(rounds) < 100:
+                    rounds.append(reply := new_future())
+                    loop.call_soon(lambda each=reply: each.done() or each.set_result(None))
+                    await asyncio.wait_for(reply, 60)
+        return len(rounds)
+
+    assert world.run(scenario) < 10
+
+
 def test_block_is_cancelled_again_unless_it_has_seen_the_event_itself(world):
     async def scenario(client):
         with pytest.raises(LockLost):

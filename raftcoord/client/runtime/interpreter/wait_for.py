@@ -27,6 +27,8 @@ from typing import Any, Final, Literal, NamedTuple
 from weakref import WeakSet
 
 DROPS_CANCELLATIONS: Final = sys.version_info < (3, 12)
+MAX_SILENT_DROPS: Final = 3
+"""Drops after which a cancellation is announced anyway: it may never arrive."""
 
 
 class StopEvent(asyncio.Event):
@@ -70,8 +72,8 @@ class Cancellation(NamedTuple):
     announce: Callable[[], object] = lambda: None
 
 
-def cancel_task(task: asyncio.Task[Any], request: Cancellation, *, is_repeat: bool = False) -> None:
-    """Cancel a task, and again each time that `wait_for` drops the cancellation."""
+def cancel_task(task: asyncio.Task[Any], request: Cancellation, drops: int = 0) -> None:
+    """Cancel a task, and again each time that `wait_for` drops that. `drops` counts those times."""
     call = _pending_call(task) if DROPS_CANCELLATIONS else None
     arguments = {} if call is None else inspect.getcoroutinelocals(call)
     awaited = arguments.get("fut")
@@ -82,7 +84,7 @@ def cancel_task(task: asyncio.Task[Any], request: Cancellation, *, is_repeat: bo
         return
 
     def before_step() -> None:
-        if not awaited.done() or awaited.cancelled():
+        if not awaited.done() or awaited.cancelled() or drops >= MAX_SILENT_DROPS:
             request.announce()
 
     def after_step() -> None:
@@ -90,19 +92,23 @@ def cancel_task(task: asyncio.Task[Any], request: Cancellation, *, is_repeat: bo
         is_stopping = request.event is not None and request.event.has_witness(task, awaited)
         if has_ended and not awaited.cancelled() and not is_stopping and request.is_wanted():
             task.uncancel()
-            cancel_task(task, request, is_repeat=True)
+            cancel_task(task, request, drops + 1)
         else:
             request.announce()
 
     task.get_loop().call_soon(before_step)
     task.cancel(request.message)  # schedules the task's step, unless it is scheduled already
-    # An argument that never suspends would be done before each of our cancellations arrives.
-    if is_repeat and isinstance(awaited, asyncio.Task) and _is_unstarted(awaited.get_coro()):
+    # A quick argument would be done before each of our cancellations arrives.
+    if drops and _has_no_clean_up(awaited):
         awaited.cancel(request.message)
     task.get_loop().call_soon(after_step)
 
 
-def _is_unstarted(call: object) -> bool:
+def _has_no_clean_up(awaited: asyncio.Future[Any]) -> bool:
+    """Return whether a second cancellation, by `wait_for` itself, could interrupt nothing."""
+    if not isinstance(awaited, asyncio.Task):
+        return type(awaited) is asyncio.Future  # that of `gather` cancels tasks
+    call = awaited.get_coro()
     return inspect.iscoroutine(call) and inspect.getcoroutinestate(call) == inspect.CORO_CREATED
 
 

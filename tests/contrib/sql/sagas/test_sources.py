@@ -348,13 +348,28 @@ def test_work_on_a_scoped_session_itself_belongs_to_the_step(database, raftcoord
     assert database.do("select text from notes") == [("a",)]
 
 
-def test_result_that_is_not_json_is_dropped(database, raftcoord_client, caplog):
+@on("sqlite")
+def test_result_that_is_not_json_fails_its_step(database, raftcoord_client):
     saga = Saga("order")
     db = sql.Database(partial(database._connect, database.drivers[0], autocommit=False))
     saga.step(lambda message, db: object(), name="a", db=db).undo(lambda message, db: None)
     run = saga.run(raftcoord_client, wait=0)
-    assert (run.decision, run.dropped_results) == ("commit", ["a"])
-    assert "dropped the result of step a" in caplog.text
+    assert (run.decision, "Return a row's id" in run.attempts["a"][-1]["text"]) == (None, True)
+
+
+@on("sqlite")
+def test_hook_that_forgets_an_await_fails(database, raftcoord_cluster):
+    async def ship(message, db):
+        return asyncio.sleep(0)
+
+    async def main(client):
+        run = await saga.run(client, wait=0)
+        assert "returned a coroutine" in run.attempts["(on_commit) ship"][-1]["text"]
+
+    saga = Saga("order")
+    saga.step(lambda message: None, name="a")
+    saga.on_commit(ship, db=sql.Database(database.async_open))
+    serve(raftcoord_cluster, "async", main)
 
 
 @on("sqlite")
