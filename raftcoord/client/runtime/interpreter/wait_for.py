@@ -1,8 +1,8 @@
 """A cancellation that Python 3.11's `asyncio.wait_for` cannot drop.
 
 If its argument is already done when a cancellation arrives, that function returns the result
-instead of raising (CPython's issue 86296). A loop around it then works on without its lock, and
-libraries such as `redis.asyncio` put it around every command. Python 3.12 has rewritten it.
+instead of raising. A loop around it then works on without its lock, and libraries such as
+`redis.asyncio` put it around every command. Python 3.12 has rewritten it.
 
 Cancelling again after a delay would abort the clean-up of a task that has got the first
 cancellation. `Task.cancelling` is the same in both cases, so the task's coroutines must tell them
