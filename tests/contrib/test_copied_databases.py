@@ -27,7 +27,7 @@ from tests.contrib.parts import (
 )
 from tests.contrib.servers import Server, programs
 from tests.project.runner import ROOT
-from tests.released import Release
+from tests.released import V0_7_0, Release
 
 Connection = psycopg.Connection[Any]
 SHOP = "shop_with_a_long_name_1"
@@ -345,11 +345,17 @@ def test_each_build_finishes_and_reports_the_parts_of_the_other(
         world.abandon(source)
     source.lose_part()
     source.do("update raftcoord.branches set at = at - interval '1 year'")
-    code = """outcomes = [part.outcome for part in postgres.recover(client, db)]
+    die_after_the_decision = "postgres.transactions._apply_decision = lambda *_: None"
+    if release.level >= V0_7_0.level:
+        die_after_the_decision = (
+            "from raftcoord.contrib.sql.two_phase import stages; from unittest import mock;"
+            " stages.apply_decision = mock.AsyncMock()"
+        )
+    code = f"""outcomes = [part.outcome for part in postgres.recover(client, db)]
     assert outcomes == ["committed", "damaged"], outcomes
-    postgres.transactions._apply_decision = lambda *_: None
+    {die_after_the_decision}
     for _ in range(2):
-        with psycopg.connect(sys.argv[1]) as dying, postgres.transaction(client, {"a": dying}):
+        with psycopg.connect(sys.argv[1]) as dying, postgres.transaction(client, {{"a": dying}}):
             dying.execute("insert into orders values (1)")"""
     run_released(release, code, source.dsn, world.cluster)
     source.lose_part()
