@@ -192,6 +192,7 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
             "at_once" (TCC).
         nonce: random number for the transaction's `uid`; the state machine has no randomness.
         options: for the requests to participants.
+        for_workers: it is a run that its caller does not execute, so it is due at once.
 
     Errors: session-gone, guard-failed, transaction-exists, unknown-participant, limit-reached,
     malformed.
@@ -210,11 +211,12 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
     ask: Ask | None = None
     nonce: int = 0
     options: CallbackOptions | None = None
+    for_workers: bool = False
 
     def requested(self) -> "BeginTransaction":
         options = self.options and msgspec.structs.replace(self.options, trace={})
         chosen = None if options == CallbackOptions() else options
-        return msgspec.structs.replace(self, nonce=0, options=chosen)
+        return msgspec.structs.replace(self, nonce=0, options=chosen, for_workers=False)
 
     def needs(self) -> Iterable[Need]:
         yield transaction_need("write", name_of_key(self.key))

@@ -19,3 +19,9 @@ def saga_prefixes(key: str) -> list[str]:
     There are several only if the prefix or the caller's key contains `steps/` too.
     """
     return [key[: match.end(1)] for match in _SAGA.finditer(key)]
+
+
+def is_saga_prefix(text: str) -> bool:
+    """Return whether a text can be `{prefix}steps/{saga}/`."""
+    start, _, name = text.removesuffix("/").rpartition("/")
+    return text.endswith("/") and bool(name) and f"{start}/".endswith(MARKER)

@@ -45,6 +45,7 @@ class LocalNode:
         self.barriers = 0
         self.held: list[Callable[[], None]] | None = None
         self.on_applied: Callable[[int, Applied], None] = lambda revision, applied: None
+        self.on_advance: Callable[[float], None] = lambda seconds: None
         self._before_turn: list[Callable[[], None]] = []
 
     @property
@@ -139,6 +140,7 @@ class LocalNode:
     def advance(self, milliseconds: int) -> None:
         """Move cluster time forward and fire the expired timers."""
         self.time += milliseconds
+        self.on_advance(milliseconds / 1000)
         due = self.machine.next_deadline()
         while due is not None and due <= self.time:
             self.append(advance_payload(self.term))

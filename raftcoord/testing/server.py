@@ -54,6 +54,7 @@ class InMemoryServer:
     ) -> HttpServer:
         """Create the HTTP server without binding a port. Requires a running event loop."""
         self.gateway.open(self.node, "n1", 1)
+        self.node.on_advance = self.gateway.due_runs.skip
         incidents = itertools.count(1)
         app = build(
             self.context,

@@ -55,7 +55,7 @@ class OwnerNames:
         if task is not None:
             known = self._tasks.get(task)
             if known is None:
-                known = self._tasks[task] = self._new_name()
+                known = self._tasks[task] = self.new_name()
             return Caller(known, task, None, None, askers_of(task))
         thread = threading.current_thread()
         stack = None if thread is threading.main_thread() else current_stack()
@@ -64,10 +64,11 @@ class OwnerNames:
         is_job = stack is not None and stack.is_job
         seat: tuple[str, set[ref[Hold]]] | None = getattr(self._local, "seat", None)
         if seat is None or (stack is not None and is_job and _is_of_other_job(seat[1], stack)):
-            seat = self._local.seat = self._new_name(), set()
+            seat = self._local.seat = self.new_name(), set()
         return Caller(seat[0], thread, stack, seat[1] if is_job else None)
 
-    def _new_name(self) -> str:
+    def new_name(self) -> str:
+        """Return a name that no other owner has had."""
         return f"{self._prefix}/{next(self._numbers)}"
 
     def _generator_hold(self, stack: Stack, paths: list[str]) -> Hold | None:

@@ -1,7 +1,7 @@
 """One process's attempts to continue the runs of a saga, each under its lock.
 
-A saga is an `in_order` transaction without URLs. The holder of its lock reads the transaction,
-calls the next function, and then votes or acknowledges. All progress is in the cluster, so a crash
+A saga is an `in_order` transaction without URLs. The holder of its lock calls the next function,
+and then votes or acknowledges. All progress is in the cluster, so a crash
 at any point repeats at most one call. The lock is released between attempts: a saga that waits for
 a retry occupies no worker.
 
@@ -13,17 +13,13 @@ import json
 import logging
 import traceback
 from collections import OrderedDict
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import takewhile
 from typing import Any, Final, Literal
 
-from raftcoord.client.aio.transactions import AsyncTrackedTransaction
-from raftcoord.client.locks.grants import BaseGrant
-from raftcoord.client.options import LockOptions
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.sagas import calls, refusals
 from raftcoord.client.sagas.adapters import (
@@ -34,10 +30,12 @@ from raftcoord.client.sagas.backoff import (
     pending_in,
     undoes_in_order,
 )
+from raftcoord.client.sagas.beginning import lacks_routes, note_missing_route
 from raftcoord.client.sagas.calls import Adapter, Definition, subject_of
+from raftcoord.client.sagas.claims import Holder
 from raftcoord.client.sagas.functions import StepRefused
 from raftcoord.client.sagas.messages import Message
-from raftcoord.client.sync.transactions import TrackedTransaction
+from raftcoord.client.sagas.run_locks import PlainLock, RunLock, Tracked
 from raftcoord.client.transactions import (
     DROPPED,
     Vote,
@@ -48,6 +46,8 @@ from raftcoord.errors import (
     Forgotten,
     LimitReached,
     Malformed,
+    MethodNotAllowed,
+    NotFound,
     RaftcoordError,
     TransactionDecided,
     VoteConflict,
@@ -58,10 +58,9 @@ SLOW_UNDO: Final = 1.0
 """Seconds after which an undo may have been forgotten meanwhile. Checking that costs a request."""
 MAX_LEFT: Final = 1_024
 """Runs whose backoff a `Saga` keeps after `run` has returned. For older ones, a repeated call knows
-only the recorded attempts. It keeps as many refusals."""
+only the recorded attempts. It keeps as many refusals, and a worker as many late results."""
 MAX_ERROR: Final = 200
 """Characters of an exception that the cluster keeps."""
-Tracked = TrackedTransaction | AsyncTrackedTransaction
 _FORGOTTEN: Final = (
     "%s of %s has ended after an operator forgot its run: check whether its work has taken effect,"
     " and whether the repair by hand has allowed for that"
@@ -98,64 +97,105 @@ class Attempts:
         self._adapter = adapter
         self._definition = definition
         self._sure_refusals = remembered.refusals
-        self._late_results: dict[tuple[int, str], Any] = {}
-
-    def keep_only(self, numbers: Container[int]) -> None:
-        """Drop the late results of all other runs, which are finished."""
-        for number, name in self._late_results.copy():  # the jobs' threads change the original
-            if number not in numbers:
-                del self._late_results[number, name]
+        self._late_results: OrderedDict[tuple[int, str], Any] = OrderedDict()
+        self._executing: set[int] = set()
 
     async def attempt(self, saga: Tracked, backoff: Backoff) -> bool:
-        """Continue a saga until it is finished or must wait. Return False if its lock is held."""
-        options = LockOptions(ttl=self._definition.ttl)
-        if (limit := self._definition.attempt_timeout) is not None:
-            options["meta"] = {"attempt_timeout": limit}  # health reports a call that exceeds it
-        lock = self._adapter.client.lock(f"{self._definition.prefix}{saga.id}", **options)
-        grant = await resolve(lock.try_lock())
-        if grant is None:
+        """Continue a run until it is finished or must wait. Return False if its lock is held."""
+        is_claimed = None
+        if not lacks_routes(self._adapter.connection):
+            is_claimed = await self._attempt_claimed(saga, backoff)
+        has_run = await self._attempt_locked(saga, backoff) if is_claimed is None else is_claimed
+        if not has_run:
             backoff.found_locked()
-            return False
+        return has_run
+
+    async def _attempt_claimed(self, saga: Tracked, backoff: Backoff) -> bool | None:
+        """Do `attempt` with a claim. Return None if the cluster does not serve that."""
+        holder = Holder(self._adapter, self._definition)
+        is_claiming = True
         try:
-            await resolve(saga.wait(0))  # the previous holder may have made progress, or failed
-            await self._decide(saga, grant, backoff)
+            try:
+                await self._adapter.request(holder.claim_by_id(saga.id))
+            except (NotFound, MethodNotAllowed):
+                note_missing_route(self._adapter.connection)
+                return None
+            except Malformed:  # the prefix is too long for a claim
+                return None
+            is_claiming = False
+            if (run := holder.run) is None:
+                return False
+            saga._view = run.view
+            await self.execute(saga, run, backoff)
+            return True
+        finally:
+            holder.retire(may_be_claiming=is_claiming)
+
+    async def _attempt_locked(self, saga: Tracked, backoff: Backoff) -> bool:
+        lock = await PlainLock.try_lock(self._adapter, self._definition, saga.id)
+        if lock is not None:
+            await self.execute(saga, lock, backoff, must_read=True)
+        return lock is not None
+
+    async def execute(
+        self, saga: Tracked, lock: RunLock, backoff: Backoff, *, must_read: bool = False
+    ) -> None:
+        """Continue a locked run until it is finished or must wait, and release it.
+
+        Args:
+            must_read: its view is from before the lock, so another holder may have changed it.
+        """
+        try:
+            # A job that has lost the lock may still be in a function of this run.
+            if saga.id not in self._executing:
+                await self._advance(saga, lock, backoff, must_read=must_read)
+        finally:
+            with suppress(RaftcoordError):
+                await lock.release()
+
+    async def _advance(
+        self, saga: Tracked, lock: RunLock, backoff: Backoff, *, must_read: bool
+    ) -> None:
+        try:
+            self._executing.add(saga.id)
+            if must_read:
+                await resolve(saga.wait(0))
+            await self._decide(saga, lock, backoff)
             if saga.decision is not None and not has_reached(saga._view, "finished"):
                 with suppress(_RunForgotten):
-                    await self._finish(saga, grant, backoff)
-            backoff.update(saga._view)
+                    await self._finish(saga, lock, backoff)
         finally:
-            with suppress(RaftcoordError):  # the client repeats the release in the background
-                await resolve(grant.release())
-        return True
+            self._executing.discard(saga.id)
+        if not has_reached(saga._view, "finished"):
+            backoff.update(saga._view)
+        elif self._late_results:
+            for name in saga._view["participants"]:
+                self._late_results.pop((saga.id, name), None)
 
-    async def _decide(self, saga: Tracked, grant: BaseGrant, backoff: Backoff) -> None:
+    async def _decide(self, saga: Tracked, lock: RunLock, backoff: Backoff) -> None:
         """Run the steps until the run is decided, or must wait."""
         # An earlier holder may have died in the current step, which leaves no record.
         is_first = saga._view.get("holders") == 1
-        while saga.decision is None and grant.remaining():
+        while saga.decision is None and lock.remaining():
             name = saga._view["step"]
             if is_hook(name):
-                await self._vote_for_hooks(saga)
+                await self._vote_for_hooks(saga, lock)
             elif (
                 self.stop.is_set()
                 or not backoff.may_run(saga._view, name)
-                or not await self._do(saga, grant, backoff, is_first=is_first)
+                or not await self._do(saga, lock, backoff, is_first=is_first)
             ):
                 return
             is_first = True
 
-    async def _vote_for_hooks(self, saga: Tracked) -> None:
+    async def _vote_for_hooks(self, saga: Tracked, lock: RunLock) -> None:
         """Vote for the hooks that are next. That needs no code, so any worker can do it."""
-        missing = [name for name, one in saga._view["participants"].items() if not one["vote"]]
-        votes = dict.fromkeys(takewhile(is_hook, missing), "commit")
         try:
-            await self._adapter.request(saga._change("votes", {"votes": votes}))
+            await lock.vote_for_hooks(saga)
         except TransactionDecided:
             await resolve(saga.wait(0))
 
-    async def _do(
-        self, saga: Tracked, grant: BaseGrant, backoff: Backoff, *, is_first: bool
-    ) -> bool:
+    async def _do(self, saga: Tracked, lock: RunLock, backoff: Backoff, *, is_first: bool) -> bool:
         """Run the current step and vote. Return False if it must be retried.
 
         Args:
@@ -173,21 +213,23 @@ class Attempts:
             try:
                 vote, result = _vote_of(await self._call(saga, message, backoff, log_failure))
             except StepRefused as refusal:
-                vote, result = "abort", refusal.result
+                vote = "abort"
+                result = refusal.result
             except Exception as error:  # noqa: BLE001  # raised by user code
                 vote = result = None
                 if not refused:
                     await self._report(saga, name, error, backoff)
         is_plain_refusal = vote == "abort" and is_first
         if refused and vote != "abort":
-            vote, result = "abort", refused[0]
+            vote = "abort"
+            result = refused[0]
         if vote == "commit" and result is not None:
-            self._late_results[saga.id, name] = result  # before the vote, which may raise
+            put_bounded(self._late_results, (saga.id, name), result)  # the vote may raise
         try:
-            if vote is not None and await self._vote(saga, name, vote, result):
+            if vote is not None and await self._vote(saga, lock, name, vote, result):
                 self._late_results.pop((saga.id, name), None)
                 # Only a vote that is recorded under the same lock rules out a later attempt.
-                if is_plain_refusal and grant.remaining():
+                if is_plain_refusal and lock.remaining():
                     put_bounded(self._sure_refusals, message.uid or "", name)
             else:
                 await resolve(saga.wait(0))
@@ -200,26 +242,26 @@ class Attempts:
         if (
             saga.decision == "abort"
             and saga._view["participants"]
-            and (is_undone or not grant.remaining())
+            and (is_undone or not lock.remaining())
         ):
             # The lock was lost, so another worker's undo may have preceded this step's effect.
             await self._follow_decision(saga, name, backoff)
         return vote is not None
 
-    async def _vote(self, saga: Tracked, name: str, vote: Vote, result: Any) -> bool:
+    async def _vote(self, saga: Tracked, lock: RunLock, name: str, vote: Vote, result: Any) -> bool:
         """Record a vote. Return False if a decision or another worker's vote came first."""
         try:
-            await resolve(saga.vote(name, vote=vote, result=result))
+            await lock.vote(saga, name, vote, result)
         except (TransactionDecided, VoteConflict):
             return False
         except (Malformed, LimitReached) as error:
             if result is None:
                 raise
             if result is DROPPED:  # an older node cannot record the loss
-                return await self._vote(saga, name, vote, None)
+                return await self._vote(saga, lock, name, vote, None)
             # The step has had its effect, and repeating it would give the same result.
             _log.warning("dropped the result of step %s of %s: %s", name, saga._view["key"], error)
-            return await self._vote(saga, name, vote, DROPPED)
+            return await self._vote(saga, lock, name, vote, DROPPED)
         return True
 
     async def _report(
@@ -235,7 +277,7 @@ class Attempts:
         target = f"/v1/transactions/{saga.id}/failures"
         await self._adapter.request(self._adapter.connection.request("POST", target, body))
 
-    async def _finish(self, saga: Tracked, grant: BaseGrant, backoff: Backoff) -> None:
+    async def _finish(self, saga: Tracked, lock: RunLock, backoff: Backoff) -> None:
         """Acknowledge the decision for each step, after its undo, and then run the hooks."""
         pending = pending_in(saga._view)
         hooks = [name for name in pending if is_hook_of(name, saga.decision)]
@@ -246,19 +288,19 @@ class Attempts:
             if saga.decision != "commit" and self.stop.is_set() and not late:
                 break
             late.discard(name)
-            if await self._apply(saga, grant, backoff, name):
+            if await self._apply(saga, lock, backoff, name):
                 left.remove(name)
             elif undoes_in_order(saga._view):
                 break
         for name in hooks:
             if not left and not self.stop.is_set():
-                await self._apply(saga, grant, backoff, name)
+                await self._apply(saga, lock, backoff, name)
         if not saga.finished:
             await resolve(saga.wait(0))
 
-    async def _apply(self, saga: Tracked, grant: BaseGrant, backoff: Backoff, name: str) -> bool:
+    async def _apply(self, saga: Tracked, lock: RunLock, backoff: Backoff, name: str) -> bool:
         """Apply the decision for one participant if that is due. Return whether it is done."""
-        if not (grant.remaining() and backoff.may_run(saga._view, name)):
+        if not (lock.remaining() and backoff.may_run(saga._view, name)):
             return False
         is_applied = True
         if calls_function(name, saga.decision):
@@ -270,7 +312,7 @@ class Attempts:
                     _log.error(_FORGOTTEN, subject_of(name, saga.decision), saga._view["key"])
                     raise _RunForgotten
         if is_applied:
-            await resolve(saga.acknowledge(name))
+            await lock.acknowledge(saga, name)
             if self._sure_refusals.get(saga._view["uid"]) == name:
                 self._sure_refusals.pop(saga._view["uid"], None)
         return is_applied
@@ -314,8 +356,11 @@ class Attempts:
         return "refused" if is_refused and is_sure else "unknown"
 
     def _message(self, saga: Tracked, name: str) -> Message:
-        view, results, dropped = saga._view, saga.results, saga.dropped_results
-        part, late = view["participants"][name], self._late_results.get((saga.id, name))
+        view = saga._view
+        results = saga.results
+        dropped = saga.dropped_results
+        part = view["participants"][name]
+        late = self._late_results.get((saga.id, name))
         # Another worker's vote has its own result, which applies until that work is undone.
         if late is not None and saga.decision and (part["vote"] is None or part["acked"]):
             if (stored := _as_stored(late)) is not DROPPED:
@@ -338,8 +383,9 @@ class Attempts:
         )
 
 
-def put_bounded(table: OrderedDict[str, Any], uid: str, value: object) -> None:
-    table[uid] = value
+def put_bounded(table: OrderedDict[Any, Any], key: object, value: object) -> None:
+    """Store a value, and drop the oldest one above `MAX_LEFT`."""
+    table[key] = value
     if len(table) > MAX_LEFT:
         table.popitem(last=False)
 

@@ -8,6 +8,8 @@ A failure that is not recorded, as in an outage, delays only the process that ha
 
 During a deployment, some processes lack a step. Their failures would use up its attempts and
 lengthen its delay, so they leave it to the others for a while.
+
+For a run that a node hands to a worker, that node has applied the same rules.
 """
 
 import math
@@ -17,13 +19,17 @@ from typing import Any, Final, NamedTuple
 
 from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.clock import now
-from raftcoord.saga_hooks import calls_function, is_hook, is_hook_of, next_to_apply
+from raftcoord.saga_hooks import (
+    UNKNOWN_STEP_DELAY,
+    calls_function,
+    is_hook,
+    is_hook_of,
+    next_to_apply,
+)
 
 MIN_BACKOFF, MAX_BACKOFF = 1.0, 300.0
 """Default bounds of the delay in seconds, as for the leader's requests."""
 MAX_DOUBLINGS: Final = 32
-UNKNOWN_STEP_DELAY: Final = 15.0
-"""Seconds for which a step must be due and unlocked before a process that lacks it fails it."""
 
 View = Mapping[str, Any]
 """A transaction as the HTTP API returns it."""
@@ -109,6 +115,12 @@ class Backoff:
         if is_unknown and delay.unlocked_since is None and delay.due <= now():
             delay.unlocked_since = now()
         return not self.remaining_for(view, name)
+
+    def end_delay(self, view: View, name: str) -> None:
+        """Let a function run now, because the node that chose the run has counted its delay."""
+        delay = self._delay(view, name)
+        delay.due = min(delay.due, now())
+        delay.unlocked_since = -math.inf
 
     def found_locked(self) -> None:
         """Note that another process holds the run's lock. If it has died, the others need time."""

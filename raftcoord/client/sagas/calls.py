@@ -35,6 +35,10 @@ class Definition(NamedTuple):
     around: Around | None = None
     reports_exits: bool = False
 
+    def lock_meta(self) -> dict[str, Any] | None:
+        """Return the `meta` of a run's lock, by which health reports a call that takes too long."""
+        return None if self.attempt_timeout is None else {"attempt_timeout": self.attempt_timeout}
+
 
 def subject_of(name: str, decision: str | None) -> str:
     """Return the words by which a message names a participant's function."""

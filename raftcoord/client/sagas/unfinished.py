@@ -1,4 +1,6 @@
-"""The unfinished runs of one saga, as a worker knows them.
+"""The unfinished runs of one saga, as a worker knows them from lists.
+
+A worker lists its runs only for `once=True`, and while the cluster does not serve its claims.
 
 Only a full list shows that a run has timed out, or that an operator wants it retried. But during an
 outage of a step's service, thousands of runs wait, and listing them each second would double the

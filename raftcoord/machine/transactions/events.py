@@ -2,6 +2,7 @@
 
 "transaction.progress" means that a tracked transaction has advanced. The data of
 "transaction.retry" is the participant to which the leader must send the pending request now.
+"transaction.due" means that a worker may claim a run now; it has no data.
 """
 
 from typing import Any
@@ -11,7 +12,7 @@ from raftcoord.machine.events import Collection, TransactionEvent
 from raftcoord.machine.transactions.records import Transaction, name_of
 
 TRANSACTIONS = Collection("transactions", has_names=False)
-TRANSACTIONS.hides("transaction.retry")
+TRANSACTIONS.hides("transaction.retry", "transaction.due")
 
 
 def event_of(record: Transaction, level: int) -> TransactionEvent:

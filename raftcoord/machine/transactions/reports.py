@@ -1,6 +1,7 @@
 """Commands that report failed attempts, or that ask for the next attempt."""
 
 from raftcoord.commands import (
+    RUN_CLAIMS,
     AttemptReport,
     CallbackNote,
     CallbacksNoted,
@@ -36,6 +37,8 @@ class Reports(Resource):
             raise errors.undecided(number, "retry")
         if record.decision is None or progress.delayed_until(number) <= self._store.time:
             self._callbacks.retry(number, record.names())
+        if self._store.level >= RUN_CLAIMS:
+            self._store.emit("transaction.due", str(number), None)
         return record.answer(number)
 
     @handles(NoteCallbacks)

@@ -7,18 +7,20 @@ own start, or from the snapshot that it installed.
 
 A saga whose runs advance may still have no worker, because `Saga.run` executes its own run. But
 `run` takes the lock at once. Only a worker takes a run that has been waiting.
+
+The same observations tell when a run may be handed to a worker; see `handover_times`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from raftcoord.machine.events import Event
+from raftcoord.machine.events import Event, LockReleased
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.machine import PRIORITY_GRACE, Machine
 from raftcoord.machine.transactions.options import DEFAULTS
 from raftcoord.machine.transactions.records import Transaction
-from raftcoord.saga_hooks import next_to_apply
+from raftcoord.saga_hooks import is_hook, next_to_apply
 from raftcoord.server.retries import MIN_BACKOFF, Backoff
 from raftcoord.server.saga_names import FORGETTING, saga_prefixes
 
@@ -30,8 +32,14 @@ REPEATED_DEATHS: Final = 3
 """Number of holders that must die in one function before health names it as the cause."""
 SHORTEST_BACKOFF: Final = 0.75
 """Fraction of an interval that a worker's jitter leaves at least."""
+LEFT_TO_CALLER: Final = 500
+"""Milliseconds in which `Saga.run` locks the run that it has begun."""
+DELAYED_DEATHS: Final = 2
+SPREAD_LEASES: Final = 3
+"""From this many deaths in a row on, a run rests for a random part of so many leases. The runs of a
+killed worker would otherwise come back together, and all die again with the one that kills it."""
 TRANSACTION_CHANGES: Final = frozenset(
-    ("transaction.progress", "transaction.decided", "transaction.finished", "transaction.forgotten")
+    f"transaction.{word}" for word in ("progress", "decided", "finished", "forgotten", "due")
 )
 _OUTSIDE_ABORTS: Final = ("rollback", "timeout")
 """Reasons of the decisions that can occur while a step is still running."""
@@ -42,20 +50,30 @@ class _Times:
     """Cluster times of one run.
 
     Attributes:
+        prefixes: `SagaRuns.prefixes`.
         changed: its last vote, decision, acknowledgement or release.
         advanced: the last end of a step or an undo that succeeded or refused.
         due: when it had become due for its current holder.
         deaths: holders that have lost its lock without a release, since a function last ended.
         first_death: the first of those.
         holders: the grants of its lock so far; None if this node has not applied all its entries.
+        lease: milliseconds of the lease of its last grant.
+        rests_until: no worker gets it earlier.
+        idle_holders: holders since a function last ended or failed, including the current one.
+        failures: `SagaRuns.failures` at its last release.
     """
 
+    prefixes: list[str]
     changed: int
     advanced: int
     due: int
     deaths: int = 0
     first_death: int = 0
     holders: int | None = None
+    lease: int = 0
+    rests_until: int = 0
+    idle_holders: int = 0
+    failures: int = 0
 
 
 class Execution(NamedTuple):
@@ -77,9 +95,13 @@ class SagaRuns:
 
     Args:
         clock_lag: `Gateway.clock_lag`.
+
+    Attributes:
+        on_change: called with the id and the prefixes of a run that has changed or finished.
     """
 
     def __init__(self, machine: Machine, clock_lag: Callable[[], int]) -> None:
+        self.on_change: Callable[[int, list[str]], None] = lambda number, prefixes: None
         self._machine = machine
         self._clock_lag = clock_lag
         self._times: dict[int, _Times] = {}
@@ -90,56 +112,97 @@ class SagaRuns:
 
     def begun(self, number: int) -> None:
         """Note the begin of a transaction in the last entry."""
-        record = self._machine.transactions.table.get(number)
-        if record is not None and self.prefixes(number, record):
-            times = self._times[number] = self._times_of(number)
+        if (times := self._observe(number)) is not None:
             times.holders = 0
+            times.rests_until = self._entry_time() + LEFT_TO_CALLER
+            self.on_change(number, times.prefixes)
 
     def note(self, event: Event) -> None:
         """Note one of the `TRANSACTION_CHANGES`, or a grant or release, of the last entry."""
         if event.kind in TRANSACTION_CHANGES:
-            is_decision = event.kind == "transaction.decided"
-            self._transaction_changed(int(event.key), is_decision=is_decision)
+            self._transaction_changed(event)
         else:
             self._lock_changed(event)
 
-    def _transaction_changed(self, number: int, *, is_decision: bool) -> None:
-        record = self._machine.transactions.table.get(number)
-        if record is None or not self.prefixes(number, record):
-            self._times.pop(number, None)
+    def _observe(self, number: int) -> _Times | None:
+        """Return the times of an unfinished run, to be updated. Forget those of a finished one."""
+        record = self._machine.runs.unfinished(number)
+        times = self._times.get(number)
+        if record is None:
+            if times is not None:
+                del self._times[number]
+                self.on_change(number, times.prefixes)
+            return None
+        if times is None and (prefixes := self.prefixes(number, record)):
+            times = self._times[number] = self._times_of(number)
+            times.prefixes = prefixes
+        return times
+
+    def _transaction_changed(self, event: Event) -> None:
+        number = int(event.key)
+        if (times := self._observe(number)) is None:
             return
-        times = self._times[number] = self._times_of(number)
-        times.changed = self._entry_time()
-        if not (is_decision and record.reason in _OUTSIDE_ABORTS):
-            times.advanced = times.changed
-            times.deaths = 0
+        times.idle_holders = 0
+        if event.kind == "transaction.due":
+            times.rests_until = 0
+        else:
+            times.changed = self._entry_time()
+            if not (event.kind == "transaction.decided" and event.data.reason in _OUTSIDE_ABORTS):
+                times.advanced = times.changed
+                times.deaths = 0
+            if times.deaths < DELAYED_DEATHS:
+                times.rests_until = 0
+        self.on_change(number, times.prefixes)
 
     def _lock_changed(self, event: Event) -> None:
         name = event.key
         prefix = name.rstrip("0123456789")
         if prefix == name:
             return
-        number, now = int(name[len(prefix) :]), self._entry_time()
-        record = self._machine.transactions.table.get(number)
-        if record is None or prefix not in self.prefixes(number, record):
+        number = int(name[len(prefix) :])
+        times = self._observe(number)
+        if times is None or prefix not in times.prefixes:
             return
-        times = self._times[number] = self._times_of(number)
-        if event.kind != "lock.granted":
-            times.changed = now
-            if event.data.reason != "released":
-                if not self._has_deaths(number, record, times):
-                    times.deaths = 0
-                    times.first_death = now
-                times.deaths += 1
-            return
+        record = self._machine.transactions.table[number]
+        if event.kind == "lock.granted":
+            times.lease = event.data.reply.expires_in
+            self._granted(number, record, times, prefix)
+        else:
+            self._released(number, record, times, event.data)
+            self.on_change(number, times.prefixes)
+
+    def _granted(self, number: int, record: Transaction, times: _Times, prefix: str) -> None:
+        now = self._entry_time()
         if times.holders is not None:
             times.holders += 1
         times.due = min(self.due(number, record)[0], now)
+        times.idle_holders += 1
         if now - times.due >= WAITED and self.grant(number, [prefix]) is not None:
             self._served.pop(prefix, None)
             self._served[prefix] = now
             if len(self._served) > MAX_SAGAS:
                 del self._served[next(iter(self._served))]
+
+    def _released(self, number: int, record: Transaction, times: _Times, end: LockReleased) -> None:
+        now = times.changed = self._entry_time()
+        times.rests_until = 0
+        if (failures := self.failures(number, record)) != times.failures:
+            times.failures = failures
+            times.idle_holders = 0
+        if end.reason == "released":
+            # A worker that stops does this once. One whose votes are rejected would do it for ever.
+            if times.idle_holders:
+                times.rests_until = now + round(1000 * Backoff().interval(times.idle_holders))
+            return
+        times.idle_holders = 0
+        if end.reason == "cancelled":  # no process has learned of that grant
+            return
+        if not self._has_deaths(number, record, times):
+            times.deaths = 0
+            times.first_death = now
+        times.deaths += 1
+        if times.deaths >= DELAYED_DEATHS:
+            times.rests_until = now + round(_scatter(end.token) * SPREAD_LEASES * times.lease)
 
     def _entry_time(self) -> int:
         """Return the time of the last entry. A priority command leaves the clock behind it."""
@@ -183,7 +246,33 @@ class SagaRuns:
         """Return from when a run without a holder is due, and its step that is due first."""
         ends = {name: self._backoff(number, record, name)[1] for name in self._next(number, record)}
         step = min(ends, key=ends.__getitem__, default="")
-        return max(self._times_of(number).changed, ends.get(step, 0)), step
+        times = self._times_of(number)
+        rested = times.rests_until if times.deaths >= DELAYED_DEATHS else 0
+        return max(times.changed, rested, ends.get(step, 0)), step
+
+    def handover_times(self, number: int, record: Transaction) -> Iterator[tuple[str, int]]:
+        """Yield each of the next functions of an unlocked run, and when a worker may call it."""
+        transactions = self._machine.transactions
+        times = self._times.get(number)
+        rested = 0 if times is None else times.rests_until
+        names = self._next(number, record)
+        if record.decision is None:  # the vote of a hook needs no function
+            names = [name for name in record.missing() if not is_hook(name)][:1] or names
+        for name in names:
+            end = 0
+            failure = transactions.callbacks.failures.table.get((number, name))
+            if failure is not None and not failure.retry_requests:
+                backoff = Backoff.of(transactions.options(number), MIN_BACKOFF)
+                share = 1 - (1 - SHORTEST_BACKOFF) * _scatter(number + failure.time)
+                end = failure.time + round(1000 * share * backoff.interval(failure.attempts))
+            yield name, max(rested, end)
+
+    def failures(self, number: int, record: Transaction) -> int:
+        """Return a number that changes with each failure that is recorded for a run."""
+        table = self._machine.transactions.callbacks.failures
+        if not table.table.rows:
+            return 0
+        return sum(one.attempts for one in table.of(number, record.names()).values())
 
     def execution(self, number: int, record: Transaction, grant: Grant) -> Execution:
         """Return the step or undo that the holder of a run's lock is executing."""
@@ -215,7 +304,7 @@ class SagaRuns:
         if (times := self._times.get(number)) is not None:
             return times
         since = max(self._machine.transactions.progress.table[number].begun, self._complete_since)
-        return _Times(changed=since, advanced=since, due=since)
+        return _Times([], changed=since, advanced=since, due=since)
 
     def _next(self, number: int, record: Transaction) -> list[str]:
         """Return the next step of an undecided run, or the next participants of a decided one."""
@@ -238,3 +327,11 @@ class SagaRuns:
         backoff = Backoff.of(transactions.progress.options.get(number) or DEFAULTS, MIN_BACKOFF)
         interval = backoff.interval(len(failed) if counted is None else counted.attempts)
         return failed[-1].time, failed[-1].time + round(interval * 1000)
+
+
+def _scatter(number: int) -> float:
+    """Return a fraction below 1 that is far from those of nearby numbers, and equal on all nodes.
+
+    Source: Knuth, The Art of Computer Programming, volume 3, §6.4, Fibonacci hashing.
+    """
+    return (number * 0x9E3779B9 & 0xFFFFFFFF) / (1 << 32)

@@ -368,7 +368,13 @@ class LockWaiters:
                 session=command.session,
                 others=tuple(others),
             )
-        self._send(cancel, wait.caller, on_done, self.loop.time() + CANCEL_TIMEOUT)
+        self.send_cancel(cancel, wait.caller, on_done)
+
+    def send_cancel(
+        self, cancel: CancelAcquire, caller: Caller, on_done: OnDone = lambda outcome: None
+    ) -> None:
+        """Send a cancel of one of this node's requests."""
+        self._send(cancel, caller, on_done, self.loop.time() + CANCEL_TIMEOUT)
 
     def _send(
         self, cancel: CancelAcquire, caller: Caller, on_done: OnDone, deadline: float

@@ -54,6 +54,7 @@ async def submit(
     timeout: float = SUBMIT_TIMEOUT,
     *,
     for_level: Callable[[], AnyCommand] | None = None,
+    takes_key: bool = True,
 ) -> CommandResult:
     """Authorize a command and submit it under the request's idempotency key.
 
@@ -63,11 +64,12 @@ async def submit(
         timeout: seconds to wait for a leader and the outcome; does not apply to an acquire.
         for_level: returns `command` with the optional features of the cluster's present level,
             which can rise while the request waits.
+        takes_key: False ignores the idempotency key, for a command that is safe to repeat.
 
     Raises:
         The errors of `authorize` and `Gateway.submit`.
     """
-    key = idempotency_key(request) if IDEMPOTENCY_KEY in request.headers else None
+    key = idempotency_key(request) if IDEMPOTENCY_KEY in request.headers and takes_key else None
     gateway = context.gateway
     if isinstance(command, Acquire):
         request.end_with_input()

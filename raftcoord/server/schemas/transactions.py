@@ -70,6 +70,46 @@ class Transactions(TypedDict):
     next: Next[int]
 
 
+class ClaimedRun(TypedDict):
+    """A run that the caller has locked.
+
+    Attributes:
+        token: the fencing token of its lock.
+        transaction: its state.
+        due: the participant whose function is due, whatever its backoff. Only a run that the
+            node has chosen has it.
+    """
+
+    token: int
+    transaction: Transaction
+    due: NotRequired[str]
+
+
+class Claimed(TypedDict):
+    """The result of a claim.
+
+    Attributes:
+        run: the holder's run; null if it has none.
+    """
+
+    run: ClaimedRun | None
+
+
+class Stepped(Decided):
+    """The state of a run after a step, an undo or a hook.
+
+    Attributes:
+        exact: this request has recorded a vote to commit for the current step, with its result.
+            After any other vote, read the transaction.
+        expires_in: seconds until an open run times out.
+        next: present once the run is finished and released: the holder's next run, or null.
+    """
+
+    exact: bool
+    expires_in: NotRequired[float]
+    next: NotRequired[ClaimedRun | None]
+
+
 class SimpleTransaction(TypedDict):
     """The state of a transaction in the simple protocol.
 

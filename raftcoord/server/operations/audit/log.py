@@ -18,6 +18,7 @@ import msgspec
 
 from raftcoord.commands import (
     AdvanceClock,
+    ClaimRun,
     Command,
     KeepAlive,
     Need,
@@ -26,7 +27,10 @@ from raftcoord.commands import (
     RaiseLevel,
     Replayed,
     Reply,
+    RunClaimed,
+    RunStepped,
     SetBudget,
+    StepRun,
     TransactionNeed,
 )
 from raftcoord.commands.access import (
@@ -181,6 +185,8 @@ def _outcome(reply: Reply | RaftcoordError | None) -> str:
 
 def _command_resources(command: Command, reply: Reply | RaftcoordError | None) -> list[str]:
     """Return the paths of the resources that a command affects, in the form used by watches."""
+    if isinstance(command, ClaimRun | StepRun):
+        return _run_resources(command, reply)
     is_denied = isinstance(reply, Forbidden)  # perhaps because of something that it only reads
     named = _paths(
         need for need in command.needs() if need.name and (is_denied or need.verb != "read")
@@ -200,6 +206,16 @@ def _command_resources(command: Command, reply: Reply | RaftcoordError | None) -
     kind = str(command.__struct_config__.tag).partition(".")[0]
     number = getattr(command, "id", None) or getattr(reply, "id", None)
     return [f"{kind}s" if number is None else f"{kind}s/{number}"]
+
+
+def _run_resources(command: ClaimRun | StepRun, reply: Reply | RaftcoordError | None) -> list[str]:
+    """Return the paths of the runs that a command has changed or locked, and of their locks."""
+    claimed = reply.next if isinstance(reply, RunStepped) else reply
+    numbers = [command.id] if isinstance(command, StepRun) else []
+    if isinstance(claimed, RunClaimed) and claimed.id:
+        numbers.append(claimed.id)
+    paths = [(f"transactions/{number}", f"locks/{command.prefix}{number}") for number in numbers]
+    return [path for pair in paths for path in pair] or [f"locks/{command.prefix}"]
 
 
 def _request_resources(route: Route, request: Request, response: Response) -> list[str] | None:

@@ -7,6 +7,7 @@ import msgspec
 from msgspec import msgpack, structs
 
 from raftcoord.commands import (
+    RUN_CLAIMS,
     STEP_DETAILS,
     TRACKED,
     Ask,
@@ -36,7 +37,7 @@ from raftcoord.validation.option_fields import OptionFields
 VOTES = Allowed("an object: participant → commit or abort")
 
 
-class _Begin(OptionFields):
+class Begin(OptionFields):
     """A new transaction.
 
     Attributes:
@@ -83,7 +84,7 @@ class _Begin(OptionFields):
     guards: Guards = ()
 
 
-def begin(context: AppContext, request: Request, body: _Begin) -> BeginTransaction:
+def begin(context: AppContext, request: Request, body: Begin) -> BeginTransaction:
     """Begin a transaction."""
     fields.number("participants", len(body.participants), 1, TransactionBounds.PARTICIPANTS)
     if len(set(body.participants)) < len(body.participants):
@@ -110,18 +111,20 @@ def begin(context: AppContext, request: Request, body: _Begin) -> BeginTransacti
 
 
 async def execute(
-    context: AppContext, request: Request, command: BeginTransaction
+    context: AppContext, request: Request, command: BeginTransaction, *, for_workers: bool = False
 ) -> CommandResult:
     """Submit a begin with the features that the cluster's level has when it is sent."""
-    for_level = partial(_for_level, context, request, command)
+    for_level = partial(_for_level, context, request, command, for_workers)
     return await submit(context, request, command, for_level=for_level)
 
 
 def _for_level(
-    context: AppContext, request: Request, command: BeginTransaction
+    context: AppContext, request: Request, command: BeginTransaction, for_workers: bool
 ) -> BeginTransaction:
-    """Add the nonce and the trace context, unless that would need a higher level."""
+    """Add the nonce, the trace context and `for_workers`, unless that would need a higher level."""
     level, options = context.machine.level, command.options or CallbackOptions()
+    if for_workers and level >= RUN_CLAIMS:
+        command = structs.replace(command, for_workers=True)
     if command.ask or (command.callbacks and level >= TRACKED):
         command = structs.replace(command, nonce=int.from_bytes(context.random_bytes(7)))
     if command.callbacks and level >= STEP_DETAILS and TRACE.title() not in options.headers:
@@ -131,7 +134,7 @@ def _for_level(
     return command
 
 
-def _options(body: _Begin) -> CallbackOptions | None:
+def _options(body: Begin) -> CallbackOptions | None:
     """Return the options, or None if the request needs nothing of level `STEP_DETAILS`."""
     options = body.options(body.ask, has_urls=bool(body.callbacks))
     # Even default options make the leader reject the command while an older member remains.

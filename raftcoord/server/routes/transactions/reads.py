@@ -83,9 +83,7 @@ async def _read(
         if context.machine.founding.skipped_transaction(number):
             raise errors.unknown(number)
         view = view_of(context, request.caller, context.machine.transactions.get(number))
-        if view["decision"] is None and (holders := context.gateway.saga_runs.holders(number)):
-            view["holders"] = holders
-        return view
+        return with_holders(context, view)
 
     try:
         return await read(context, params, query, priority=priority)
@@ -95,6 +93,13 @@ async def _read(
             raise
         linearizable = ReadQuery(min_revision=params.min_revision)
         return await read(context, linearizable, query, priority=priority)
+
+
+def with_holders(context: AppContext, view: schemas.Transaction) -> schemas.Transaction:
+    """Add to the view of an open run how often it has been locked, if this node knows that."""
+    if view["decision"] is None and (holders := context.gateway.saga_runs.holders(view["id"])):
+        view["holders"] = holders
+    return view
 
 
 class _Filters(PageQuery):

@@ -50,6 +50,8 @@ _RESULT = (
 _RESULT_AS_MSGPACK = 3 * TransactionBounds.STEP_RESULT_BYTES
 """Bytes that a result within the limit can have as MessagePack: `0.1,` takes nine."""
 _Decision = Annotated[Vote | None, Allowed("commit, abort")]
+Result = Annotated[msgspec.Raw, Allowed(_RESULT)]
+ResultDropped = Annotated[bool, Allowed("true in place of a result that is too large")]
 
 
 class _Votes(Fields):
@@ -66,8 +68,8 @@ class _Votes(Fields):
 
     participant: Annotated[str | None, Allowed(fields.NAME_ALLOWED)] = None
     vote: _Decision = None
-    result: Annotated[msgspec.Raw, Allowed(_RESULT)] = msgspec.field(default_factory=msgspec.Raw)
-    result_dropped: Annotated[bool, Allowed("true in place of a result that is too large")] = False
+    result: Result = msgspec.field(default_factory=msgspec.Raw)
+    result_dropped: ResultDropped = False
     votes: Annotated[dict[str, Vote] | None, VOTES] = None
 
 
@@ -104,7 +106,7 @@ class _Failure(Fields):
 def vote(context: AppContext, request: Request, body: _Votes) -> VoteTransaction:
     """Record the votes of one or more participants."""
     number, votes = transaction_id(request), _votes(body)
-    result = DROPPED_RESULT if body.result_dropped else _result(request, bytes(body.result))
+    result = result_of(request, body.result, is_dropped=body.result_dropped)
     if result is None:
         return VoteTransaction(number, votes)
     if len(votes) > 1:
@@ -112,9 +114,11 @@ def vote(context: AppContext, request: Request, body: _Votes) -> VoteTransaction
     return VoteTransaction(number, votes, dict.fromkeys(votes, result))
 
 
-def _result(request: Request, data: bytes) -> bytes | None:
+def result_of(request: Request, raw: msgspec.Raw, *, is_dropped: bool) -> bytes | None:
     """Return a result as compact JSON, `DROPPED_RESULT` if it is too large, or None for null."""
-    if not data:
+    if is_dropped:
+        return DROPPED_RESULT
+    if not (data := bytes(raw)):
         return None
     as_msgpack = is_msgpack(request.headers.get("Content-Type"))
     if fields.is_far_too_large(data, _RESULT_AS_MSGPACK, msgpack=as_msgpack):

@@ -1,0 +1,190 @@
+"""A worker's claims, which wait at the cluster for due runs.
+
+A worker claims only while it has room for a run. Its claims wait in the client's background thread,
+so an idle worker has no threads, and a worker whose event loop is blocked gives its runs back.
+"""
+
+import asyncio
+import logging
+import math
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, Final
+
+from raftcoord.client.errors import Misused
+from raftcoord.client.runtime.clock import now
+from raftcoord.client.sagas.attempts import Attempts
+from raftcoord.client.sagas.backoff import Backoff
+from raftcoord.client.sagas.beginning import PROBE_INTERVAL
+from raftcoord.client.sagas.calls import Adapter, Definition
+from raftcoord.client.sagas.claims import ClaimedRun, Holder
+from raftcoord.client.sagas.jobs import Jobs
+from raftcoord.client.transport.retries import is_transient
+from raftcoord.errors import RaftcoordError
+
+MAX_CLAIMS: Final = 4
+"""Claims that wait at once, whatever the concurrency. A busy worker needs none."""
+WAIT: Final = 10.0
+"""Seconds for which a claim waits."""
+PICK_UP: Final = 2.0
+"""Seconds after which a claimed run that has not been started is released."""
+STOP_POLL: Final = 0.1
+"""Seconds between checks of `stop`. A thread cannot wait for both an event and a future."""
+PAUSE: Final = 1.0
+"""Seconds without a new claim after the cluster has been unavailable."""
+CLEAN_UP_WAIT: Final = 1.0
+"""Seconds for which the end of `work` waits until its withdrawn claims have left no run locked."""
+_log = logging.getLogger("raftcoord.sagas")
+
+
+class Dispatcher:
+    """The claims of one call of `Saga.work`, and the jobs that execute their runs."""
+
+    def __init__(
+        self, adapter: Adapter, definition: Definition, attempts: Attempts, jobs: Jobs
+    ) -> None:
+        self._adapter = adapter
+        self._definition = definition
+        self._attempts = attempts
+        self._jobs = jobs
+        self._claims: dict[Any, Holder] = {}
+        self._executing: dict[Holder, Any] = {}
+        self._clean_ups: list[Future[None]] = []
+        self._is_served = False
+        self._is_closed = False
+        self._refused_at = -math.inf
+        self._paused_at = -math.inf
+
+    async def work(self, concurrency: int) -> None:
+        """Claim and execute runs until `stop` is set, or the cluster refuses a claim.
+
+        The caller must then list the runs. That works with an older node, and reports any other
+        cause, such as a missing permission. After a refusal, calls return at once for a while.
+
+        Raises:
+            Misused: the client is closed.
+        """
+        stop = self._attempts.stop
+        try:
+            while not stop.is_set() and now() >= self._refused_at + PROBE_INTERVAL:
+                self._add_claims(concurrency)
+                if futures := [*self._claims, *self._jobs.futures()]:
+                    await self._adapter.wait_for_any(futures, STOP_POLL)
+                else:
+                    await self._adapter.sleep(STOP_POLL, stop)
+                self._jobs.collect()
+                for future in [future for future in self._claims if future.done()]:
+                    self._collect_claim(future)
+        finally:
+            self._withdraw_claims()
+
+    # Claims.
+
+    def _add_claims(self, concurrency: int) -> None:
+        # One claim without a wait shows whether the cluster serves them.
+        wanted = min(concurrency - len(self._jobs), MAX_CLAIMS if self._is_served else 1)
+        while len(self._claims) < wanted and now() >= self._paused_at + PAUSE:
+            self._claim(Holder(self._adapter, self._definition, self._wants_next))
+
+    def _claim(self, holder: Holder) -> None:
+        claim = _claim_for_a_while(holder, WAIT if self._is_served else 0.0)
+        self._claims[self._adapter.watch(self._adapter.core.background.submit(claim))] = holder
+
+    def _collect_claim(self, future: Any) -> None:
+        holder = self._claims[future]
+        try:
+            future.result()
+        except RaftcoordError as error:
+            self._claim_failed(error)
+            del self._claims[future]
+            self._retire(holder)
+            return
+        del self._claims[future]
+        self._is_served = True
+        if not self._start(holder):
+            self._retire(holder)
+
+    def _claim_failed(self, error: RaftcoordError) -> None:
+        if isinstance(error, Misused) and error.fields["reason"] == "closed":
+            raise error
+        if not is_transient(error):
+            self._refused_at = now()
+            self._is_served = False
+        elif now() >= self._paused_at + PAUSE:
+            self._paused_at = now()
+            _log.warning(
+                "cannot claim the runs of %s; retrying: %s", self._definition.prefix, error
+            )
+
+    def _withdraw_claims(self) -> None:
+        claims, self._claims = self._claims, {}
+        for future, holder in claims.items():
+            if not future.cancel() and future.done() and not future.cancelled():
+                future.exception()  # or asyncio would log it
+            self._retire(holder, may_be_claiming=True)
+
+    def _retire(self, holder: Holder, *, may_be_claiming: bool = False) -> None:
+        if (clean_up := holder.retire(may_be_claiming=may_be_claiming)) is not None:
+            self._clean_ups = [*(each for each in self._clean_ups if not each.done()), clean_up]
+
+    # Runs.
+
+    def _wants_next(self) -> bool:
+        return not (self._is_closed or self._attempts.stop.is_set())
+
+    def _start(self, holder: Holder) -> bool:
+        """Start a job for a holder's run. Return False if it has none to execute."""
+        run = holder.run
+        if run is None or self._is_closed or not run.take():
+            return False
+        self._executing[holder] = None  # for `close`, if no thread can start
+        then = partial(self._continue, holder)
+        self._executing[holder] = self._jobs.start(holder, self._execute(run), then)
+        return True
+
+    def _continue(self, holder: Holder) -> None:
+        del self._executing[holder]
+        if not self._start(holder):
+            self._retire(holder)
+
+    async def _execute(self, run: ClaimedRun) -> None:
+        saga = self._adapter.client.attach(run.id)
+        saga._view = run.view
+        backoff = Backoff(self._definition.steps)
+        if run.due is not None:
+            backoff.end_delay(run.view, run.due)
+        try:
+            await self._attempts.execute(saga, run, backoff)
+        except RaftcoordError as error:
+            _log.warning("cannot continue %s; retrying: %s", saga._view.get("key"), error)
+
+    # The end.
+
+    def close(self) -> None:
+        """Start no further run, and release each one that a job leaves."""
+        self._is_closed = True
+        for holder, job in self._executing.items():
+            if job is None:
+                self._retire(holder)
+            else:
+                job.add_done_callback(lambda _, holder=holder: holder.retire())
+
+    async def wait_for_clean_up(self) -> None:
+        """Wait briefly for the releases, so that another worker can continue those runs at once."""
+        deadline = now() + CLEAN_UP_WAIT
+        for clean_up in self._clean_ups:
+            if not clean_up.done():
+                watched = self._adapter.watch(clean_up)
+                watched.add_done_callback(lambda done: done.cancelled() or done.exception())
+                await self._adapter.wait_for_any([watched], max(deadline - now(), 0))
+
+
+async def _claim_for_a_while(holder: Holder, wait: float) -> None:
+    await holder.claim_due(wait)
+    if (run := holder.run) is not None:
+        asyncio.get_running_loop().call_later(PICK_UP, _give_back, holder, run)
+
+
+def _give_back(holder: Holder, run: ClaimedRun) -> None:
+    if run.take():
+        holder.retire()

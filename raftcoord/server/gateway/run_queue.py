@@ -1,0 +1,129 @@
+"""The runs of one saga by the time at which they are due, and the claims that wait for them."""
+
+import asyncio
+import heapq
+import math
+from collections import OrderedDict
+from typing import Final
+
+from msgspec import Struct
+
+COMPACT_ABOVE: Final = 1_000
+"""Outdated entries that the heap may have besides one for each current entry."""
+
+
+class Due(Struct, frozen=True, order=True, gc=False):
+    """The next attempt of a run.
+
+    Attributes:
+        time: seconds, by `DueRuns.now`.
+        step: the participant whose function is due then.
+        failures: `SagaRuns.failures` when that was computed.
+    """
+
+    time: float
+    number: int
+    step: str
+    failures: int
+
+
+Choice = Due | str | None
+"""What ends a claim's wait: a due run, the key of a run that is about to begin, or the timeout."""
+
+
+class RunQueue:
+    """The queue of the workers of one saga that have the same functions.
+
+    Args:
+        steps: the participants that they have functions for; None for all.
+        identity: the one that has its place in `DueRuns.places`.
+
+    Attributes:
+        used_at: event-loop time of its last claim.
+        is_filled: whether it has the runs from before its creation.
+        timer: serves its waiting claims at `fires_at`, by `DueRuns.now`.
+        idle_timer: drops it if it is unused.
+    """
+
+    idle_timer: asyncio.TimerHandle
+
+    def __init__(self, prefix: str, steps: frozenset[str] | None, identity: str) -> None:
+        self.prefix = prefix
+        self.steps = steps
+        self.identity = identity
+        self.used_at = 0.0
+        self.is_filled = False
+        self.timer: asyncio.Handle | None = None
+        self.fires_at = math.inf
+        self._current: dict[int, Due] = {}
+        self._heap: list[Due] = []
+        self._waiting: OrderedDict[int, dict[asyncio.Future[Choice], None]] = OrderedDict()
+
+    def knows(self, step: str) -> bool:
+        """Return whether its workers have the functions of a participant."""
+        return self.steps is None or step in self.steps
+
+    # Runs.
+
+    def __contains__(self, number: int) -> bool:
+        return number in self._current
+
+    def put(self, due: Due) -> None:
+        """Add a run, or replace its time."""
+        self._current[due.number] = due
+        heapq.heappush(self._heap, due)
+        if len(self._heap) > 2 * len(self._current) + COMPACT_ABOVE:
+            self._heap = list(self._current.values())
+            heapq.heapify(self._heap)
+
+    def discard(self, number: int) -> None:
+        """Remove a run if it is in the queue."""
+        self._current.pop(number, None)
+
+    def clear(self) -> None:
+        """Remove all runs."""
+        self._current.clear()
+        self._heap.clear()
+        self.is_filled = False
+
+    def first_time(self) -> float:
+        """Return the time before which no run is due."""
+        return self._heap[0].time if self._heap else math.inf
+
+    def pop(self) -> Due | None:
+        """Remove the entry of `first_time`, and return it unless it is outdated."""
+        due = heapq.heappop(self._heap)
+        return self._current.pop(due.number) if self._current.get(due.number) is due else None
+
+    # Claims.
+
+    @property
+    def has_waiters(self) -> bool:
+        """Whether a claim is waiting."""
+        return bool(self._waiting)
+
+    def add_waiter(self, session: int, future: asyncio.Future[Choice]) -> None:
+        """Let a claim of this session wait."""
+        self._waiting.setdefault(session, {})[future] = None
+
+    def remove_waiter(self, session: int, future: asyncio.Future[Choice]) -> None:
+        """Remove a claim if it is still waiting."""
+        futures = self._waiting.get(session, {})
+        futures.pop(future, None)
+        if not futures:
+            self._waiting.pop(session, None)
+
+    def wake(self, choice: Choice) -> bool:
+        """End the wait of one claim. Return False if none is waiting.
+
+        Sessions take turns, so that a burst of runs is spread over all processes.
+        """
+        while self._waiting:
+            session, futures = next(iter(self._waiting.items()))
+            self._waiting.move_to_end(session)
+            future = next(iter(futures))
+            self.remove_waiter(session, future)
+            if not future.done():
+                future.set_result(choice)
+                return True
+        return False
