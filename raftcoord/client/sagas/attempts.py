@@ -368,7 +368,8 @@ class Attempts:
             elif name not in (*results, *dropped):
                 dropped.append(name)
         return Message(
-            self._adapter.connection.cluster or "",
+            # An asyncio worker may have sent only claims so far, which use the other connection.
+            self._adapter.connection.cluster or self._adapter.core.connection.cluster or "",
             saga.id,
             name,
             vote=part["vote"],
