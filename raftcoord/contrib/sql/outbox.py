@@ -124,6 +124,10 @@ def saga(
     `rejected`. If you find that the saga ran, delete its row from the outbox. Otherwise set the
     row's column `began` to null, and recovery begins the saga.
 
+    One interruption can leave several rows in that doubt, because recovery begins the runs of a
+    `Saga` in groups of 25. It affects at most 100 rows, of which at most 25 have not begun. In a
+    backlog of new runs without an `order`, it affects at most 25 rows in all.
+
     A saga can begin twice in one case: a recovery process freezes for the whole `retention` just as
     it sends the request.
 

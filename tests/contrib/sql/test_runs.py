@@ -9,7 +9,7 @@ import pytest
 
 from raftcoord.client import AsyncClient, LockTimeout, Malformed, Saga
 from raftcoord.contrib import sql
-from raftcoord.contrib.sql import delivery
+from raftcoord.contrib.sql import delivery, run_groups
 from raftcoord.errors import OutcomeUnknown
 from tests.client.sagas.helpers import Order
 from tests.cluster.harness import wait_for
@@ -76,14 +76,14 @@ def test_a_rows_own_repeat_is_no_duplicate(database, raftcoord_client, monkeypat
     db = database.connect()
     sql.saga(db, Order(), key="42")
     db.commit()
-    begin_run = delivery.begin_run
+    begin_run = run_groups.begin_run
 
     async def lose_response(*arguments):
         await begin_run(*arguments)
         raise OutcomeUnknown("the response was lost")
 
     with monkeypatch.context() as patch, pytest.raises(OutcomeUnknown):
-        patch.setattr(delivery, "begin_run", lose_response)
+        patch.setattr(run_groups, "begin_run", lose_response)
         sql.recover(raftcoord_client, db)
     assert [part.outcome for part in sql.recover(raftcoord_client, db)] == ["sent"]
 
