@@ -1,9 +1,8 @@
 """The sizes and the rounds.
 
 Each backlog has its own cluster and its own database, so that all can take turns. In a round, a new
-worker refills its backlog, and is timed over a fixed number of runs from the head. Our worker first
-lists the whole backlog, so each run also bears its share of that. DBOS starts in constant time,
-which is left out.
+worker refills its backlog, and is timed over a fixed number of runs from the head. Each of our runs
+also bears its share of the worker's start-up. That of DBOS is left out.
 """
 
 from __future__ import annotations

@@ -162,7 +162,7 @@ class LimitsConfig:
     max_lock_waiters: int = _key(
         "count",
         "maximum waiting acquires, without the reserve for other identities;"
-        " also applies separately to reads and to waits for decisions",
+        " also applies separately to reads, to waits for decisions and to claims of runs",
         16_384,
         low=64,
         high=1_000_000,

@@ -33,7 +33,7 @@ REPEATED_DEATHS: Final = 3
 SHORTEST_BACKOFF: Final = 0.75
 """Fraction of an interval that a worker's jitter leaves at least."""
 LEFT_TO_CALLER: Final = 500
-"""Milliseconds in which `Saga.run` locks the run that it has begun."""
+"""Milliseconds in which `Saga.run` locks its run, after the begin and after each backoff."""
 DELAYED_DEATHS: Final = 2
 SPREAD_LEASES: Final = 3
 """From this many deaths in a row on, a run rests for a random part of so many leases. The runs of a
@@ -58,6 +58,7 @@ class _Times:
         first_death: the first of those.
         holders: the grants of its lock so far; None if this node has not applied all its entries.
         lease: milliseconds of the lease of its last grant.
+        grace: milliseconds for which it is left to its caller; 0 if it was begun for workers.
         rests_until: no worker gets it earlier.
         idle_holders: holders since a function last ended or failed, including the current one.
         failures: `SagaRuns.failures` at its last release.
@@ -71,6 +72,7 @@ class _Times:
     first_death: int = 0
     holders: int | None = None
     lease: int = 0
+    grace: int = 0
     rests_until: int = 0
     idle_holders: int = 0
     failures: int = 0
@@ -114,7 +116,8 @@ class SagaRuns:
         """Note the begin of a transaction in the last entry."""
         if (times := self._observe(number)) is not None:
             times.holders = 0
-            times.rests_until = self._entry_time() + LEFT_TO_CALLER
+            times.grace = LEFT_TO_CALLER
+            times.rests_until = self._entry_time() + times.grace
             self.on_change(number, times.prefixes)
 
     def note(self, event: Event) -> None:
@@ -144,7 +147,7 @@ class SagaRuns:
             return
         times.idle_holders = 0
         if event.kind == "transaction.due":
-            times.rests_until = 0
+            times.rests_until = times.grace = 0
         else:
             times.changed = self._entry_time()
             if not (event.kind == "transaction.decided" and event.data.reason in _OUTSIDE_ABORTS):
@@ -255,6 +258,7 @@ class SagaRuns:
         transactions = self._machine.transactions
         times = self._times.get(number)
         rested = 0 if times is None else times.rests_until
+        grace = 0 if times is None else times.grace
         names = self._next(number, record)
         if record.decision is None:  # the vote of a hook needs no function
             names = [name for name in record.missing() if not is_hook(name)][:1] or names
@@ -264,7 +268,8 @@ class SagaRuns:
             if failure is not None and not failure.retry_requests:
                 backoff = Backoff.of(transactions.options(number), MIN_BACKOFF)
                 share = 1 - (1 - SHORTEST_BACKOFF) * _scatter(number + failure.time)
-                end = failure.time + round(1000 * share * backoff.interval(failure.attempts))
+                delay = round(1000 * share * backoff.interval(failure.attempts))
+                end = failure.time + delay + grace
             yield name, max(rested, end)
 
     def failures(self, number: int, record: Transaction) -> int:

@@ -157,6 +157,7 @@ def test_health_expects_no_worker_while_on_abort_waits_for_an_undos_backoff(clus
     assert problems() == ["b"]
 
 
+@pytest.mark.usefixtures("without_claims")
 @pytest.mark.parametrize(
     ("version", "kind", "warnings"),
     [("0.7.0", Hooked, 1), ("0.7.0", Order, 0), ("0.8.0", Hooked, 0), ("0.10.1", Hooked, 0)],

@@ -17,6 +17,7 @@ import pytest
 
 from raftcoord.client import Client, Malformed, Message, Saga, StepRefused
 from raftcoord.client.sagas import backoff, worker
+from raftcoord.commands import RUN_CLAIMS
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.client.sagas.helpers import Order
 from tests.released import ROOT
@@ -50,20 +51,36 @@ def test_failures_are_retried_and_refusals_undone(driver: Driver) -> None:
     driver.run(scenario)
 
 
-@pytest.mark.parametrize(("refusals", "calls"), [(0, "xb"), (2, "xbBX")])
+@pytest.mark.parametrize(
+    ("level", "refusals", "calls", "requests"),
+    [
+        (RUN_CLAIMS, 0, "xb", 3),  # the claim, and one for each function
+        (RUN_CLAIMS, 2, "xbBX", 6),  # and a read after the refusal
+        (RUN_CLAIMS - 1, 0, "xb", 7),  # one read; per step a vote, a read and an acknowledgement
+        (RUN_CLAIMS - 1, 2, "xbBX", 7),
+    ],
+)
 def test_a_crash_before_any_request_is_recovered(
-    client: Client, monkeypatch: pytest.MonkeyPatch, refusals: int, calls: str
+    monkeypatch: pytest.MonkeyPatch, level: int, refusals: int, calls: str, requests: int
 ) -> None:
+    monkeypatch.setattr(InspectedCluster, "_level", level)
+    with InspectedCluster() as cluster, cluster.client() as client:
+        _crash_before_each_request(client, monkeypatch, level, refusals, calls, requests)
+
+
+def _crash_before_each_request(client, monkeypatch, level, refusals, calls, requests):
+    counted = ("/v1/transactions/", "/v1/runs:claim")[: 1 + (level >= RUN_CLAIMS)]
     request, left = client._core.connection.request, 0
 
     def crashing(method: str, target: str, *args: Any, **options: Any) -> Any:
         nonlocal left
-        if target.startswith("/v1/transactions/") and (left := left - 1) == 0:
+        is_clean_up = target.endswith("claim") and not args[0]["id"]
+        if target.startswith(counted) and not is_clean_up and (left := left - 1) == 0:
             raise SystemExit
         return request(method, target, *args, **options)
 
     monkeypatch.setattr(client._core.connection, "request", crashing)
-    for number in range(1, 8):  # one read; per step a vote, a read and an acknowledgement
+    for number in range(1, requests + 1):
         order, left = Order("xb", b=[StepRefused()] * refusals), number
         with pytest.raises(SystemExit):
             order.run(client)

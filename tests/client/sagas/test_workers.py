@@ -165,6 +165,7 @@ def test_a_function_that_ends_after_its_run_was_forgotten_logs_an_error(
     assert "X" not in order.calls, "the operator has undone it"
 
 
+@pytest.mark.usefixtures("without_claims")
 def test_waiting_runs_are_not_listed_again_for_each_new_one(raftcoord_client, monkeypatch):
     monkeypatch.setattr(worker, "POLL", 0.001)
     monkeypatch.setattr(unfinished, "LISTED_PER_SECOND", 0.001)

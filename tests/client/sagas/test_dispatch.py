@@ -1,0 +1,452 @@
+"""A worker gets its runs from claims, and a program notices only the speed."""
+
+import asyncio
+import contextvars
+import threading
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+
+from raftcoord.client import Forbidden, Saga, StepRefused
+from raftcoord.client.extensions import request
+from raftcoord.client.sagas import beginning, claims, dispatch, worker
+from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.commands import RUN_CLAIMS, ClaimRun, Envelope, RaiseLevel, encode
+from raftcoord.errors import OutcomeUnknown
+from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
+from tests.client.sagas.helpers import Order
+from tests.client.sagas.test_hooks import Hooked
+from tests.cluster.harness import wait_for
+
+HOUR = 3_600
+PATIENT = {"retry_interval": HOUR}
+
+
+@pytest.fixture
+def client(cluster):
+    with cluster.client() as opened:
+        yield opened
+
+
+@pytest.fixture
+def sent(monkeypatch):
+    """Count the requests about runs by the last word of their path."""
+    counts, send = Counter(), ClusterConnection.request
+
+    def counting(connection, method, target, *arguments, **options):
+        if "/sessions" not in target:
+            word = target.partition("?")[0].rpartition("/")[2]
+            counts["read" if method == "GET" else word] += 1
+        return send(connection, method, target, *arguments, **options)
+
+    monkeypatch.setattr(ClusterConnection, "request", counting)
+    return counts
+
+
+@contextmanager
+def working(saga, client, **options):
+    stop = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        job = pool.submit(saga.work, client, stop=stop, **options)
+        try:
+            yield job
+        finally:
+            stop.set()
+        job.result()
+
+
+def locks(cluster):
+    return cluster.do(lambda server: list(server.machine.locks.table.rows))
+
+
+def await_claims(cluster, count=dispatch.MAX_CLAIMS):
+    cluster.until(lambda server: server.gateway.due_runs.waiters == count)
+
+
+def await_release(cluster):
+    cluster.until(lambda server: not server.machine.locks.table.rows)
+
+
+def finish(run):
+    return run.wait(WAIT_TIMEOUT, until="finished")
+
+
+@pytest.mark.parametrize(
+    ("kind", "script", "calls", "requests"),
+    [
+        (Order, {}, "xbc", {"steps": 3}),
+        (Hooked, {}, "xbMN", {"steps": 4}),
+        (Order, {"b": [StepRefused()] * 10}, "xbBX", {"steps": 4, "read": 1}),
+        (Hooked, {"b": [StepRefused()] * 10}, "xbBXZ", {"steps": 5, "read": 1}),
+    ],
+)
+def test_a_backlog_costs_one_request_for_each_function(
+    cluster, client, sent, kind, script, calls, requests
+):
+    order = kind(**script)
+    for _ in range(10):
+        order.start(client)
+    sent.clear()
+    with working(order, client, concurrency=1):
+        cluster.until(lambda server: server.machine.transactions.count()["over"] == 10)
+        await_release(cluster)
+    assert order.calls == 10 * calls
+    assert sent.pop("runs:claim") <= 3, "the first run, the wait after the last, and the stop"
+    assert sent == {word: 10 * count for word, count in requests.items()}
+
+
+@pytest.mark.filterwarnings("ignore:b. result is nan")
+@pytest.mark.parametrize(
+    "script",
+    [
+        {"x": [{"n": 1.0}], "b": [float("nan")]},
+        {"x": [OSError(), 1]},
+        {"x": ["x" * 20_000], "b": [lambda message: message.dropped_results]},
+        {"x": [1], "b": [StepRefused("no")]},
+        {"M": [OSError()]},
+    ],
+)
+def test_run_returns_what_a_read_would(driver, script):
+    """It derives the view from its own requests."""
+
+    def seen(run):
+        attempts = {name: len(each) for name, each in run.attempts.items()}
+        return run.decision, run.reason, run.finished, run.results, run.dropped_results, attempts
+
+    async def scenario(d):
+        copied = {name: list(actions) for name, actions in script.items()}
+        run = await d.call(Hooked(options={"retry_interval": 0.01}, **copied).run(d.client))
+        derived = seen(run)
+        await d.call(run.wait(0))
+        assert derived == seen(run)
+
+    driver.run(scenario)
+
+
+@pytest.mark.parametrize("failures", [0, 1])
+def test_run_executes_its_own_run_beside_an_idle_worker(cluster, client, failures):
+    """The clock of the node's queues stands still, so that a slow machine makes no difference."""
+
+    def freeze(server):
+        time = server.gateway.due_runs.now()
+        server.gateway.due_runs.now = lambda: time
+
+    cluster.do(freeze)
+    others = Order("x")
+    own = Order("x", options={"retry_interval": 0.01}, x=[OSError()] * failures)
+    with working(others, client):
+        await_claims(cluster)
+        for _ in range(10):
+            assert own.run(client).finished
+        assert finish(others.start(client)) == "commit"
+    assert (own.calls, others.calls) == ((10 + failures) * "x", "x")
+
+
+@pytest.mark.parametrize("remedy", ["advance", "retry"])
+def test_a_waiting_worker_notices_the_end_of_a_backoff(cluster, client, remedy):
+    order = Saga("order", timeout=3 * HOUR, **PATIENT)
+    outcomes = [None, OSError()]
+
+    @order.step
+    def pay(message):
+        if error := outcomes.pop():
+            raise error
+
+    with working(order, client):
+        run = order.start(client)
+        wait_for(lambda: len(outcomes) == 1, "the first attempt")
+        await_release(cluster)
+        assert run.wait(0) is None
+        cluster.advance(HOUR) if remedy == "advance" else run.retry()
+        assert finish(run) == "commit"
+
+
+def test_a_backoff_ends_although_cluster_time_stands_still(client):
+    order = Order(
+        "xb", options={"retry_interval": 0.05}, b=[OSError(), StepRefused()], X=[OSError()]
+    )
+    with working(order, client):
+        assert finish(order.start(client)) == "abort"
+    assert order.calls == "xbbBXX"
+
+
+def test_each_run_has_its_own_thread_or_context(driver):
+    local, variable = threading.local(), contextvars.ContextVar("run", default=None)
+    found = []
+    order = Saga("order")
+
+    @order.step
+    def note(message):
+        found.append((variable.get(), None if is_async else vars(local).get("run")))
+        local.run = variable.set(message.transaction)
+        if len(found) == 3:
+            stop.set()
+
+    is_async = type(driver).__name__ == "AsyncDriver"
+    stop = asyncio.Event() if is_async else threading.Event()
+
+    async def scenario(d):
+        for _ in range(3):
+            await d.call(order.start(d.client))
+        await d.call(order.work(d.client, concurrency=1, stop=stop))
+
+    driver.run(scenario)
+    assert found == [(None, None)] * 3
+
+
+def test_first_message_of_an_asyncio_worker_names_the_cluster(cluster, client):
+    stop, names = asyncio.Event(), []
+    order = Order("x", x=[lambda message: names.append(message.cluster) or stop.set()])
+    order.start(client)
+
+    async def main():
+        async with cluster.async_client() as other:
+            await order.work(other, stop=stop)
+
+    asyncio.run(main())
+    assert names == ["test"]
+
+
+def test_a_worker_whose_threads_all_hang_gets_no_runs(cluster, client):
+    returns = threading.Event()
+    hanging = Order("x", x=[lambda message: returns.wait(WAIT_TIMEOUT)] * 2)
+    healthy = Order("x")
+    with working(hanging, client, concurrency=2):
+        try:
+            hanging.start(client)
+            hanging.start(client)
+            wait_for(lambda: hanging.calls == "xx", "both steps")
+            await_claims(cluster, 0)
+            runs = [healthy.start(client) for _ in range(5)]
+            with working(healthy, client):
+                assert [finish(run) for run in runs] == ["commit"] * 5
+        finally:
+            returns.set()
+    assert (hanging.calls, healthy.calls) == ("xx", "xxxxx")
+
+
+def test_a_worker_whose_event_loop_is_blocked_gives_its_runs_back(cluster, client, monkeypatch):
+    monkeypatch.setattr(dispatch, "PICK_UP", 0.01)
+    blocked, healthy = Order("x"), Order("x")
+
+    async def main():
+        async with cluster.async_client() as other:
+            stop = asyncio.Event()
+            job = asyncio.create_task(blocked.work(other, concurrency=1, stop=stop))
+            await asyncio.to_thread(wait_for, has_second_claim, "a claim that waits")
+            run = blocked.start(client)  # from here on, the loop is blocked
+            with working(healthy, client):
+                assert finish(run) == "commit"
+            stop.set()
+            await job
+
+    def has_second_claim():
+        return len(waits) == 2 and cluster.do(lambda server: server.gateway.due_runs.waiters)
+
+    waits, claim_due = [], claims.Holder.claim_due
+    monkeypatch.setattr(
+        claims.Holder, "claim_due", lambda self, wait: waits.append(wait) or claim_due(self, wait)
+    )
+    asyncio.run(main())
+    assert (blocked.calls, healthy.calls) == ("", "x")
+
+
+def test_a_worker_does_not_repeat_its_own_running_step_after_losing_the_lock(cluster, client):
+    returns = threading.Event()
+    order = Order("xb", x=[lambda message: returns.wait(WAIT_TIMEOUT)])
+    with working(order, client):
+        try:
+            run = order.start(client)
+            wait_for(lambda: order.calls, "the step")
+            cluster.end_sessions()
+            cluster.until(lambda server: server.gateway.saga_runs.holders(run.id) >= 2)
+            await_release(cluster)
+        finally:
+            returns.set()
+        assert finish(run) == "commit"
+    assert order.calls == "xb"
+
+
+def test_a_worker_stops_a_run_whose_lock_is_released_by_force(cluster, client):
+    def force(message):
+        request(client, "DELETE", f"/v1/locks/steps%2Forder%2F{message.transaction}")
+        cluster._renew_leases()
+
+    order = Order("xb", name="order", x=[force])
+    assert order.run(client, wait=0).decision is None
+    assert order.calls == "x"
+
+
+def test_a_worker_that_lacks_a_step_leaves_it_to_the_others(cluster, client):
+    older, newer = Order("x"), Order("xb")
+    with working(older, client):
+        await_claims(cluster)
+        runs = [newer.start(client) for _ in range(10)]
+        wait_for(lambda: older.calls == "x" * 10, "the known steps")
+        with working(newer, client):
+            assert [finish(run) for run in runs] == ["commit"] * 10
+    assert not any(run.attempts["b"] for run in runs)
+
+
+def test_a_step_that_no_worker_has_fails_after_a_while(cluster, client):
+    older, newer = Order("x"), Saga("an ä+order", **PATIENT)
+    newer.step(print, name="b")
+    with working(older, client):
+        await_claims(cluster)
+        run = newer.start(client)
+        assert not locks(cluster)
+        cluster.advance(15)
+        wait_for(lambda: run.wait(0) or run.attempts["b"], "the failure")
+    assert "this process has no step 'b'" in run.attempts["b"][0]["text"]
+
+
+def test_a_stop_leaves_no_run_locked_whose_claim_it_interrupts(cluster, client, monkeypatch):
+    """The response to the claim is on its way when the worker stops."""
+    is_claimed, send = threading.Event(), ClusterConnection.request
+
+    async def delayed(connection, method, target, body=None, **options):
+        response = await send(connection, method, target, body, **options)
+        if target == claims.CLAIM and "id" not in body and response.value["run"]:
+            is_claimed.set()
+            await asyncio.Event().wait()
+        return response
+
+    monkeypatch.setattr(ClusterConnection, "request", delayed)
+    monkeypatch.setattr(dispatch, "CLEAN_UP_WAIT", WAIT_TIMEOUT)
+    order = Order()
+    with working(order, client):
+        order.start(client)
+        assert is_claimed.wait(WAIT_TIMEOUT)
+    assert (locks(cluster), order.calls) == ([], "")
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, asyncio.CancelledError])
+def test_an_interrupted_run_releases_its_claim(cluster, client, monkeypatch, error):
+    send = ClusterConnection.request
+
+    async def interrupted(connection, method, target, body=None, **options):
+        response = await send(connection, method, target, body, **options)
+        if target == claims.CLAIM and body["id"]:
+            raise error
+        return response
+
+    async def main():
+        async with cluster.async_client() as other:
+            with pytest.raises(error):
+                await Order().run(other)
+            await_release(cluster)
+
+    monkeypatch.setattr(ClusterConnection, "request", interrupted)
+    if error is KeyboardInterrupt:
+        with pytest.raises(error):
+            Order().run(client)
+        await_release(cluster)
+    else:
+        asyncio.run(main())
+
+
+def test_a_claim_that_is_executed_after_its_repetition_leaves_no_run_locked(
+    cluster, client, monkeypatch
+):
+    lost, send = [], ClusterConnection.request
+
+    async def losing(connection, method, target, body=None, **options):
+        if target == claims.CLAIM and not lost:
+            lost.append(body)
+            raise OutcomeUnknown("no response")
+        return await send(connection, method, target, body, **options)
+
+    monkeypatch.setattr(ClusterConnection, "request", losing)
+    monkeypatch.setattr(claims, "CHECK_DELAYS", (0.01,) * 6_000)
+    order = Order("x", options=PATIENT, x=[OSError()])
+    run = order.run(client, wait=0)
+    late = encode(Envelope("late", 1, 0, 0, "", ClaimRun(**lost[0])))
+    cluster.do(lambda server: server.node.append(late))
+    assert cluster.do(lambda server: server.gateway.saga_runs.holders(run.id)) == 2
+    await_release(cluster)
+
+
+@pytest.mark.parametrize("is_retried", [True, False])
+def test_a_lost_response_to_the_last_step_loses_no_next_run(
+    cluster, client, monkeypatch, is_retried
+):
+    lost, send = [], ClusterConnection.request
+
+    async def losing(connection, method, target, body=None, **options):
+        response = await send(connection, method, target, body, **options)
+        if target.endswith("/steps") and not lost:
+            lost.append(response.value["next"]["transaction"]["id"])
+            if not is_retried:
+                raise OutcomeUnknown("no response")
+            return await send(connection, method, target, body, **options)
+        return response
+
+    monkeypatch.setattr(ClusterConnection, "request", losing)
+    order = Order("x")
+    runs = [order.start(client) for _ in range(3)]
+    with working(order, client, concurrency=1):
+        assert [finish(run) for run in runs] == ["commit"] * 3
+    assert (lost, order.calls, locks(cluster)) == ([runs[1].id], "xxx", [])
+
+
+def test_a_job_that_ends_the_worker_leaves_no_run_locked(cluster, client):
+    order = Order("x", x=[None, SystemExit()])
+    for _ in range(20):
+        order.start(client)
+    with pytest.raises(SystemExit):
+        order.work(client, concurrency=4)
+    await_release(cluster)
+
+
+def test_work_returns_when_its_client_is_closed(cluster):
+    with cluster.client() as client, working(Order(), client) as job:
+        await_claims(cluster)
+        client.close()
+        assert job.result(WAIT_TIMEOUT) is None
+
+
+def test_a_worker_outlasts_an_outage(cluster, caplog):
+    order = Order("x")
+    with cluster.client(retry_timeout=0.1) as client, working(order, client):
+        await_claims(cluster)
+        cluster.do(lambda server: setattr(server.gateway, "is_open", False))
+        cluster.hang_up()
+        wait_for(lambda: "cannot claim the runs of" in caplog.text, "the warning")
+        cluster.do(lambda server: setattr(server.gateway, "is_open", True))
+        with cluster.client() as other:
+            assert finish(order.start(other)) == "commit"
+
+
+def test_a_worker_without_any_rule_still_fails_at_once(cluster, client):
+    admin = request(client, "POST", "/v1/access:begin", {"identity": "admin"}).value["credential"]
+    with cluster.client(credential=admin) as operator:
+        request(operator, "PUT", "/v1/identities/nobody", {"roles": []})
+        created = request(operator, "POST", "/v1/identities/nobody/credentials", {})
+    with cluster.client(credential=created.value["credential"]) as other:
+        with pytest.raises(Forbidden):
+            Order().work(other)
+
+
+def test_a_worker_changes_to_claims_when_the_level_rises(monkeypatch, sent):
+    monkeypatch.setattr(InspectedCluster, "_level", RUN_CLAIMS - 1)
+    monkeypatch.setattr(worker, "POLL", 0.01)
+    for module in dispatch, beginning:
+        monkeypatch.setattr(module, "PROBE_INTERVAL", 0.05)
+    order = Order()
+    with InspectedCluster() as cluster, cluster.client() as client, working(order, client):
+        assert finish(order.start(client)) == "commit"
+        assert (sent["votes"], sent["steps"]) == (3, 0)
+        rise = encode(Envelope("test", 1, 0, 0, "", RaiseLevel(RUN_CLAIMS)))
+        cluster.do(lambda server: server.node.append(rise))
+        await_claims(cluster)
+        assert finish(order.start(client)) == "commit"
+        assert (sent["votes"], sent["steps"]) == (3, 3)
+
+
+def test_a_saga_whose_prefix_is_too_long_for_a_claim_still_runs(client):
+    order = Order(name="o" * 240)
+    assert order.run(client, key="1").finished
+    with working(order, client):
+        assert finish(order.start(client, key="2")) == "commit"
