@@ -15,11 +15,11 @@ import traceback
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
-from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, Literal
 
+from raftcoord.client.json_values import through_json
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.sagas import calls, refusals
 from raftcoord.client.sagas.adapters import (
@@ -374,8 +374,8 @@ class Attempts:
             name,
             vote=part["vote"],
             # Copied, so that a step sees the same values with and without a crash before it.
-            meta=deepcopy(view.get("meta", {})),
-            results=deepcopy(results),
+            meta=through_json(view.get("meta", {})),
+            results=through_json(results),
             dropped_results=dropped,
             refused_by=saga.refused_by,
             step_outcome=self._outcome(saga, name),

@@ -110,6 +110,12 @@ class Backoff:
 
     def may_run(self, view: View, name: str) -> bool:
         """Return whether a step or its undo may run now. Call it with the run's lock held."""
+        if (
+            not self._delays
+            and name in self._steps
+            and "attempts" not in view["participants"][name]
+        ):
+            return True
         delay = self._delay(view, name)
         is_unknown = name not in self._steps and calls_function(name, view["decision"])
         if is_unknown and delay.unlocked_since is None and delay.due <= now():
