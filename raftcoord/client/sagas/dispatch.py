@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime.clock import now
+from raftcoord.client.sagas.adapters import Work
 from raftcoord.client.sagas.attempts import Attempts
 from raftcoord.client.sagas.backoff import Backoff
 from raftcoord.client.sagas.beginning import PROBE_INTERVAL
@@ -48,7 +49,6 @@ class Dispatcher:
         self._attempts = attempts
         self._jobs = jobs
         self._claims: dict[Any, Holder] = {}
-        self._executing: dict[Holder, Any] = {}
         self._clean_ups: list[Future[None]] = []
         self._is_served = False
         self._is_closed = False
@@ -91,18 +91,18 @@ class Dispatcher:
         self._claims[self._adapter.watch(self._adapter.core.background.submit(claim))] = holder
 
     def _collect_claim(self, future: Any) -> None:
-        holder = self._claims[future]
+        holder = self._claims.pop(future)
+        is_started = False
         try:
             future.result()
         except RaftcoordError as error:
             self._claim_failed(error)
-            del self._claims[future]
-            self._retire(holder)
-            return
-        del self._claims[future]
-        self._is_served = True
-        if not self._start(holder):
-            self._retire(holder)
+        else:
+            self._is_served = True
+            is_started = self._start(holder)
+        finally:
+            if not is_started:
+                self._retire(holder)
 
     def _claim_failed(self, error: RaftcoordError) -> None:
         if isinstance(error, Misused) and error.fields["reason"] == "closed":
@@ -133,19 +133,20 @@ class Dispatcher:
         return not (self._is_closed or self._attempts.stop.is_set())
 
     def _start(self, holder: Holder) -> bool:
-        """Start a job for a holder's run. Return False if it has none to execute."""
-        run = holder.run
-        if run is None or self._is_closed or not run.take():
+        """Start a job for a holder's runs. Return False if it has none to execute."""
+        following = partial(self._next_work, holder)
+        if (work := following()) is None:
             return False
-        self._executing[holder] = None  # for `close`, if no thread can start
-        then = partial(self._continue, holder)
-        self._executing[holder] = self._jobs.start(holder, self._execute(run), then)
+        job = self._adapter.spawn(work, following)
+        job.add_done_callback(lambda _: holder.retire())
+        self._jobs.add(holder, job)
         return True
 
-    def _continue(self, holder: Holder) -> None:
-        del self._executing[holder]
-        if not self._start(holder):
-            self._retire(holder)
+    def _next_work(self, holder: Holder) -> Work | None:
+        run = holder.run
+        return (
+            self._execute(run) if run is not None and not self._is_closed and run.take() else None
+        )
 
     async def _execute(self, run: ClaimedRun) -> None:
         saga = self._adapter.client.attach(run.id)
@@ -161,13 +162,8 @@ class Dispatcher:
     # The end.
 
     def close(self) -> None:
-        """Start no further run, and release each one that a job leaves."""
+        """Start no further run."""
         self._is_closed = True
-        for holder, job in self._executing.items():
-            if job is None:
-                self._retire(holder)
-            else:
-                job.add_done_callback(lambda _, holder=holder: holder.retire())
 
     async def wait_for_clean_up(self) -> None:
         """Wait briefly for the releases, so that another worker can continue those runs at once."""

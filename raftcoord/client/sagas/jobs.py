@@ -1,6 +1,6 @@
-"""The threads or tasks of a worker. Each run has a new one, so no state passes to the next run."""
+"""The jobs of a worker, each of which executes one run at a time."""
 
-from collections.abc import Callable, Collection, Coroutine, Hashable
+from collections.abc import Collection, Hashable
 from typing import Any
 
 from raftcoord.client.sagas.calls import Adapter
@@ -12,7 +12,6 @@ class Jobs:
     def __init__(self, adapter: Adapter) -> None:
         self._adapter = adapter
         self._futures: dict[Hashable, Any] = {}
-        self._then: dict[Hashable, Callable[[], None]] = {}
 
     def __len__(self) -> int:
         return len(self._futures)
@@ -24,26 +23,15 @@ class Jobs:
         """Return the futures of the jobs that `collect` has not removed."""
         return self._futures.values()
 
-    def start(
-        self,
-        key: Hashable,
-        work: Coroutine[Any, Any, None],
-        then: Callable[[], None] = lambda: None,
-    ) -> Any:
-        """Start a job, and return its future. `collect` calls `then` unless the job has raised."""
-        future = self._futures[key] = self._adapter.spawn(work)
-        self._then[key] = then
-        return future
+    def add(self, key: Hashable, future: Any) -> None:
+        """Keep the future of a job that has been spawned."""
+        self._futures[key] = future
 
     def collect(self) -> None:
         """Remove the completed jobs, and raise the error of one that has failed."""
         for key, future in list(self._futures.items()):
-            if future.done():
-                del self._futures[key]
-                then = self._then.pop(key)
-                if not future.cancelled():
-                    future.result()
-                then()
+            if future.done() and not self._futures.pop(key).cancelled():
+                future.result()
 
     async def join(self, keep: int) -> None:
         """Wait until at most `keep` jobs are left. Raises as `collect`."""
