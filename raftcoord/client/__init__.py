@@ -9,6 +9,7 @@ types and every error that their manual names; `raftcoord.errors` has the cluste
 
 The implementation, from top to bottom:
 
+- `pollers`: work for each key of a list, on a ring.
 - `sagas`: participants of sagas, as web services or as functions.
 - `extensions`: what `cli`, `contrib` and `testing` need beyond the public classes.
 - `sync`, `aio`: the public classes, thin wrappers around the rest.
@@ -53,6 +54,8 @@ from raftcoord.client.options import (
     TransactionFields,
     WaitOptions,
 )
+from raftcoord.client.pollers.poller import Poller
+from raftcoord.client.pollers.rounds import Round
 from raftcoord.client.rings.ranges import Range
 from raftcoord.client.rings.serving import Serving
 from raftcoord.client.runtime import logs as _logs
@@ -179,6 +182,7 @@ __all__ = [
     "OutcomeUnknown",
     "ParticipantState",
     "Partition",
+    "Poller",
     "PreconditionFailed",
     "RaftcoordError",
     "Range",
@@ -187,6 +191,7 @@ __all__ = [
     "Ring",
     "RingInUse",
     "RingOptions",
+    "Round",
     "Saga",
     "SagaStep",
     "Serving",

@@ -53,6 +53,7 @@ class Misused(CallerError):
     | `no-handoff` | `serving` is used on a ring without `handoff`. |
     | `own-work` | `drain` is called in a block or callback of the same member. |
     | `reactivated` | `update` makes a member active again while `drain` is waiting. |
+    | `removed` | An operator has removed the worker of a `Poller` from its ring. |
     | `hash` | The ring uses a hash function that this client does not know. |
     """
 

@@ -39,6 +39,11 @@ def partition_of(key: str, count: int) -> int:
     return position(key, KEY_ALGORITHM.id) * count >> _BITS
 
 
+def partition_at(point: int, count: int) -> int:
+    """Return the number of the partition that has a position, among `count` numbered ones."""
+    return point * count >> _BITS
+
+
 def point_of(partition: PartitionId, count: int) -> bytes:
     """Return the last position of a partition, in a ring with `count` of them."""
     if isinstance(partition, str):

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from raftcoord.client.leases import Lease
 from raftcoord.client.rings.assignments import Assignment
+from raftcoord.client.rings.cache import RingCache
 from raftcoord.client.rings.ranges import Ranges, intersect, subtract, with_hash
 from raftcoord.client.rings.serving import ServedRanges, View
 from raftcoord.client.rings.tasks import PartitionTask, PartitionTasks
@@ -54,6 +55,14 @@ class Callbacks(ABC):
     @abstractmethod
     def report_loss(self) -> None:
         """Tell the program that the member was removed or replaced, without blocking."""
+
+    async def prepare_ring(self, cache: RingCache) -> None:
+        """Make sure that the ring suits the member, before each join. Raises RaftcoordError.
+
+        After a restore, joining would create a classic ring, and block its `configure`.
+        """
+        if self.run is not None:
+            await cache.check_tasks()
 
     def can_run(self) -> bool:
         """Return False if no callback will ever run again."""

@@ -77,12 +77,20 @@ class Membership:
         self._own_sessions: set[int] = set()  # those under which the ring may list the member
         self._reader: AssignmentReader | None = None  # None until the ring lists `_lease`
         self._acknowledged = 0
+        self._has_assignment = False
         self._changed = asyncio.Event()
         self._drains: list[asyncio.Future[bool]] = []  # False if the member is reactivated
         self._task: asyncio.Task[None] | None = None
         self._end_reason: str | None = None
         self._ending: asyncio.Task[RaftcoordError | None] | None = None
         self._removing: asyncio.Task[None] | None = None
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the member may serve all the partitions that were dealt to it. Thread-safe."""
+        return self._has_assignment and all(
+            map(self.served.view.find, self._handover.tasks.points.values())
+        )
 
     # Joining.
 
@@ -100,8 +108,7 @@ class Membership:
             raise
 
     async def _start(self) -> None:
-        if self._callbacks.run is not None:
-            await self._cache.check_tasks()
+        await self._callbacks.prepare_ring(self._cache)
         while True:
             lease = await self._open_session()
             try:
@@ -214,13 +221,13 @@ class Membership:
         if assignment.awaited and assignment.version > self._acknowledged:
             await self._record.acknowledge(lease.id, assignment.version)
             self._acknowledged = assignment.version
-        return await self._handover.assign(lease, assignment)
+        is_assigned = await self._handover.assign(lease, assignment)
+        self._has_assignment = True
+        return is_assigned
 
     async def _rejoin(self, lease: Lease) -> AssignmentReader | None:
         """Join under a new session. Return None if another member has taken the name."""
-        if self._callbacks.run is not None:
-            # After a restore, joining would create a classic ring, and block its `configure`.
-            await self._cache.check_tasks()
+        await self._callbacks.prepare_ring(self._cache)
         async with self._writing:
             version = await self._record.reclaim(lease.id, self._own_sessions)
             for former in sorted(self._own_sessions - {lease.id}):

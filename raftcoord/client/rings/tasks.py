@@ -36,6 +36,9 @@ class BasePartition(Handle):
     def _label(self) -> str:
         return f"{self.ring}/{self.id}"
 
+    def _fence_name(self) -> str:
+        return f"{self.ring}/{self.id}"
+
 
 class PartitionTask:
     """The state of one partition's thread or asyncio task.

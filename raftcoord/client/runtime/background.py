@@ -195,6 +195,29 @@ async def shielded(work: Awaitable[T]) -> T:
     return task.result()
 
 
+async def await_thread(name: str, call: Callable[[], T]) -> T:
+    """Await a call in a new thread, and end only with it, even after a cancellation.
+
+    With `asyncio.to_thread`, the calls to a database that is down would take all threads of the
+    loop's executor, and so delay other work.
+    """
+    job = Future[T]()
+    job.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            job.set_result(call())
+        except BaseException as error:  # noqa: BLE001  # re-raised by `job.result`
+            job.set_exception(error)
+
+    threads.start(name, copy_context().run, run)
+    ended = asyncio.wrap_future(job)
+    try:
+        return await shielded(ended)
+    finally:
+        await asyncio.wait([ended])
+
+
 async def _ignore_errors(undoing: Coroutine[Any, Any, object]) -> None:
     with suppress(RaftcoordError):
         await undoing

@@ -93,6 +93,12 @@ def is_coroutine_function(function: Any) -> bool:
     return COROUTINE in (_kind(function), _kind(_innermost(function)))
 
 
+def is_asynchronous(function: Any) -> bool:
+    """Return whether a function is an `async def` that returns or yields, or a wrapper of one."""
+    kinds = _kind(function), _kind(_innermost(function))
+    return COROUTINE in kinds or "async generator function" in kinds
+
+
 def check_coroutine_function(option: str, function: Any) -> None:
     """Raise WrongType unless the function is None, an `async def`, or a wrapper of one."""
     if function is not None and not is_coroutine_function(function):

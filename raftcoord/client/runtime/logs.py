@@ -5,7 +5,7 @@ import logging
 from raftcoord.errors import printable
 
 LOGGERS = tuple(
-    f"raftcoord.{name}" for name in ("client", "sagas", "mysql", "postgres", "schedules")
+    f"raftcoord.{name}" for name in ("client", "sagas", "pollers", "mysql", "postgres", "schedules")
 )
 
 

@@ -110,7 +110,7 @@ def _parse(grant: object, name: object, token: object, kind: FenceKind) -> list[
         text = "a grant has its own name, token and kind: pass either the grant or those"
         raise Malformed(text, field="grant", allowed=allowed)
     if isinstance(grant, BasePartition):
-        joined = fields.name("the name of the ring and its partition", f"{grant.ring}/{grant.id}")
+        joined = fields.name("the name of the ring and its partition", grant._fence_name())
         return [Fence("other", joined, grant.token)]
     spec = grant._hold.spec
     if spec.sharing != ("exclusive", None, None):

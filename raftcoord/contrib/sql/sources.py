@@ -5,11 +5,9 @@ They are told apart by their attributes, so that no driver or ORM is imported.
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator
-from concurrent.futures import Future
 from contextlib import (
     AbstractContextManager,
     asynccontextmanager,
@@ -17,7 +15,6 @@ from contextlib import (
     contextmanager,
     nullcontext,
 )
-from contextvars import copy_context
 from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
@@ -25,8 +22,7 @@ from typing import Any, Final
 
 from raftcoord import arguments
 from raftcoord.client import Misused
-from raftcoord.client.runtime import threads
-from raftcoord.client.runtime.background import shielded
+from raftcoord.client.runtime.background import await_thread
 from raftcoord.client.runtime.callables import display_name, is_coroutine_function
 from raftcoord.client.sagas.adapters import resolve
 from raftcoord.contrib.sql.orms.wrappers import is_django, is_session, kind_of
@@ -78,26 +74,7 @@ class Source(ABC):
 
 
 async def _in_new_thread(blocking: Callable[[Any], Any], message: Any) -> Any:
-    """Await a call, and end only with it, even after a cancellation.
-
-    With `asyncio.to_thread`, the calls to a database that is down would take all threads of the
-    loop's executor, and so delay other sagas.
-    """
-    job = Future[Any]()
-    job.set_running_or_notify_cancel()
-
-    def run() -> None:
-        try:
-            job.set_result(blocking(message))
-        except BaseException as error:  # noqa: BLE001  # re-raised by `job.result`
-            job.set_exception(error)
-
-    threads.start("raftcoord-saga", copy_context().run, run)
-    ended = asyncio.wrap_future(job)
-    try:
-        return await shielded(ended)
-    finally:
-        await asyncio.wait([ended])
+    return await await_thread("raftcoord-saga", partial(blocking, message))
 
 
 def source_of(given: Any) -> Source:
