@@ -163,6 +163,6 @@ def test_an_outage_does_not_end_the_worker(start, runs, tmp_path, raftcoord_clus
     )
     raftcoord_cluster.stop_leading()
     worker = start("app:plain")
-    wait_for(lambda: worker.log().count("cannot list the sagas") > 1, "two failed searches")
+    wait_for(lambda: worker.log().count("cannot claim the runs") > 1, "two failed claims")
     raftcoord_cluster.lead_again()
     assert runs[0].wait(60) == "commit"
