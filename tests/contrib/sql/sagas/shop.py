@@ -3,21 +3,27 @@
 A *point* lies before or after the work of a function, or before or after a write to the cluster.
 An order without a fault lists its points. Each further order then gets a fault at one of them.
 Those of a function with `db=` are inside its transaction, so the next one follows its commit.
+
+The writes depend on the `Mode`, which is how the worker gets its runs.
 """
 
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from typing import Any, Literal, NamedTuple
 from unittest.mock import patch
 
 from raftcoord.client import Message, Saga, StepRefused
+from raftcoord.client.sagas import dispatch
 from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.commands import RUN_CLAIMS
 from raftcoord.contrib import sql
 from raftcoord.coroutines import complete
 from raftcoord.testing import MemoryCluster
@@ -26,11 +32,22 @@ from tests.contrib.sql.programs import Program
 
 TTL = 100
 TIMEOUT = 1_000
+BACKOFF = 15
+"""Seconds before each retry. All passes together take less than `TTL`, so a lock that the worker
+leaves behind stalls the order."""
 MAX_PASSES = 5
 """Passes of a worker that finish an order after a fault and all scripted failures."""
 WITH_DB = "reserve", "release", "ship", "cancel"
-WRITES = "votes", "acks", "failures"
+WRITES = "claim", "votes", "acks", "failures"
 Hooks = Literal["active", "retired", "absent"]
+Mode = Literal["by id", "waiting", "next", "level 8"]
+"""How the worker gets an order.
+
+- `by id`: it lists the runs and claims each one, like `work(once=True)` and `Saga.run`.
+- `waiting`: the cluster chooses the run of its claim, as for `raftcoord worker`.
+- `next`: likewise, but the order comes in the response to the last step of another run.
+- `level 8`: it lists and locks the runs, and sends votes and acknowledgements instead of steps.
+"""
 
 
 class Died(BaseException):
@@ -41,7 +58,8 @@ class Point(NamedTuple):
     """A moment in a run.
 
     Attributes:
-        subject: a function's name, or one of `WRITES` and its participants.
+        subject: a function's name, or one of `WRITES` and its participants. A request to `steps`
+            counts as the vote or the acknowledgement that it carries.
     """
 
     when: Literal["before", "after"]
@@ -89,6 +107,7 @@ class Order:
         fault: called at the point whose index in `points` is `fault_at`.
         charges: the idempotency keys for which the provider holds money.
         outcomes: each `step_outcome` that the refund has seen.
+        routes: the last segment of each write's path.
         owed_at_cancel: what was still to be undone when `on_abort` was first called.
     """
 
@@ -102,6 +121,7 @@ class Order:
     has_charged: bool = False
     mails: set[str] = field(default_factory=set)
     outcomes: set[str | None] = field(default_factory=set)
+    routes: set[str] = field(default_factory=set)
     owed_at_cancel: list[str] | None = None
 
 
@@ -110,10 +130,14 @@ class Worker:
 
     Attributes:
         saga: its code and memory. Replace it for a restart or a deployment.
+        stop: ends the current pass of a worker that waits for runs.
     """
 
-    def __init__(self, shop: Shop, database: Database, variant: str) -> None:
+    stop: Callable[[], object]
+
+    def __init__(self, shop: Shop, database: Database, variant: str, *, waits: bool) -> None:
         self._shop = shop
+        self._waits = waits
         self._variant = variant
         self._engine = database.engine(variant)
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
@@ -125,7 +149,11 @@ class Worker:
         """Lose all memory, and load the saga with these options."""
         shop = self._shop
         db = sql.Database(self._engine)
-        saga = self.saga = Saga("checkout", **{"ttl": TTL, "timeout": TIMEOUT, **options})
+        limits = {"ttl": TTL, "timeout": TIMEOUT, **options}
+        saga = Saga("checkout", retry_interval=BACKOFF, max_retry_interval=BACKOFF, **limits)
+        self.saga = saga
+        if shop.mode == "next":
+            saga.step(self._function(shop.greet), name="greet", retired=True)
         reserve = saga.step(self._function(shop.reserve), name="reserve", db=db)
         reserve.undo(self._function(shop.release))
         saga.step(self._function(shop.charge), name="charge").undo(self._function(shop.refund))
@@ -153,7 +181,19 @@ class Worker:
 
     def work(self) -> None:
         """Attempt each unfinished run once."""
-        self._finish(self.saga.work(self._client, once=True))
+        if not self._waits:
+            self._finish(self.saga.work(self._client, once=True))
+            return
+        if is_async(self._variant):
+            stop: Any = asyncio.Event()
+            self.stop = partial(self._runner.get_loop().call_soon_threadsafe, stop.set)
+        else:
+            stop = threading.Event()
+            self.stop = stop.set
+        try:
+            self._finish(self.saga.work(self._client, concurrency=1, stop=stop))
+        finally:
+            self._shop.cluster.advance(BACKOFF)
 
     def _finish(self, result: Any) -> None:
         if is_async(self._variant):
@@ -172,20 +212,26 @@ class Shop:
         worker: meets the fault.
         rival: takes over from a worker that is frozen.
         on_write: called before each write to the cluster.
+        must_repeat: the current write is to be sent once more.
     """
 
     order: Order
     worker: Worker
     rival: Worker
 
-    def __init__(self, cluster: MemoryCluster, database: Database) -> None:
+    def __init__(self, cluster: MemoryCluster, database: Database, mode: Mode) -> None:
         self.cluster = cluster
+        self.mode = mode
+        self.must_repeat = False
         self._client = cluster.client()
         self._reader = database.connect("autocommit")
         self._numbers = count(1)
         self.on_write: Callable[[], object] = lambda: None
 
     # The saga's functions.
+
+    async def greet(self, message: Message) -> None:
+        """Do the only step of the run that precedes the order in the mode `next`."""
 
     async def reserve(self, message: Message, db: Program) -> str:
         await db.work(f"{message.meta['order']} reserve")
@@ -239,6 +285,11 @@ class Shop:
     def begin(self, story: Story, fault: Any = None, fault_at: int | None = None) -> None:
         """Begin the next order with the worker's saga."""
         self.order = Order(next(self._numbers), story, fault, fault_at)
+        self._earlier_runs = []
+        if self.mode == "next":
+            greeting = Saga("checkout", timeout=10 * TIMEOUT)
+            greeting.step(print, name="greet")
+            self._earlier_runs.append(greeting.start(self._client))
         self.run = self.worker.saga.start(self._client, {"order": self.order.number})
 
     def finish(self) -> None:
@@ -251,7 +302,7 @@ class Shop:
         raise AssertionError(f"the order is stuck: {self.order}, {self.run.attempts}")
 
     def is_finished(self) -> bool:
-        return self.run.wait(0, until="finished") is not None
+        return all(run.wait(0, until="finished") for run in (*self._earlier_runs, self.run))
 
     def pending(self) -> list[str]:
         """Return the participants that have not acknowledged the order's decision."""
@@ -291,29 +342,54 @@ class Shop:
         assert ("refused" if order.has_charged else "done") not in order.outcomes, order
 
 
+class _Level8(MemoryCluster):
+    _level = RUN_CLAIMS - 1
+
+
+def _subject_of(verb: str, mode: Mode, body: Any = None) -> str | None:
+    """Return the subject of the points around a request, or None if it has none."""
+    if verb == "runs:claim":
+        # Timers decide when a client probes an older cluster, or checks for a stray run.
+        return None if mode == "level 8" or body.get("id") == 0 else "claim"
+    if verb == "steps":
+        return f"{'votes' if 'vote' in body else 'acks'} {body['participant']}"
+    if verb in WRITES:
+        return f"{verb} {body.get('participant') or ', '.join(body['votes'])}"
+    return None
+
+
 @contextmanager
 def open_shop(
-    cluster: MemoryCluster, database: Database, variant: str, *, through: Database | None = None
+    database: Database, variant: str, mode: Mode, *, through: Database | None = None
 ) -> Iterator[Shop]:
     """Yield a shop whose workers connect as `variant` says, if given `through` a proxy."""
-    shop = Shop(cluster, database)
     request = ClusterConnection.request
 
     async def with_points(self: Any, method: str, target: str, *given: Any, **options: Any) -> Any:
         verb = target.rpartition("/")[2]
-        if verb not in WRITES:
+        if (subject := _subject_of(verb, mode, *given)) is None:
             return await request(self, method, target, *given, **options)
         shop.on_write()
-        (body,) = given
-        subject = f"{verb} {body.get('participant') or ', '.join(body['votes'])}"
+        shop.order.routes.add(verb)
+        # A claim that finds no due run ends the pass, instead of waiting.
+        body = {name: value for name, value in given[0].items() if name != "wait"}
         await shop.reach(Point("before", subject))
         response = await request(self, method, target, body, **options)
         await shop.reach(Point("after", subject))
+        if shop.must_repeat:
+            shop.must_repeat = False
+            response = await request(self, method, target, body, **options)
+        if subject == "claim" and "id" not in body and response.value["run"] is None:
+            shop.worker.stop()
         return response
 
     with ExitStack() as stack:
+        cluster = stack.enter_context(_Level8() if mode == "level 8" else MemoryCluster())
+        shop = Shop(cluster, database, mode)
         stack.enter_context(closing(shop._client))
-        shop.worker = stack.enter_context(closing(Worker(shop, through or database, variant)))
-        shop.rival = stack.enter_context(closing(Worker(shop, database, variant)))
+        worker = Worker(shop, through or database, variant, waits=mode in ("waiting", "next"))
+        shop.worker = stack.enter_context(closing(worker))
+        shop.rival = stack.enter_context(closing(Worker(shop, database, variant, waits=False)))
+        stack.enter_context(patch.object(dispatch, "PAUSE", 0))
         stack.enter_context(patch.object(ClusterConnection, "request", with_points))
         yield shop

@@ -34,6 +34,7 @@ on_sqlite = through("sqlite", "sqlite async")
 on_servers = through(
     *("postgres", "postgres asyncpg"), *("mysql", "mysql asyncmy"), *("mariadb", "mariadb aiomysql")
 )
+each_mode = pytest.mark.parametrize("mode", ["by id", "waiting", "level 8"])
 
 
 @pytest.fixture(autouse=True)
@@ -43,8 +44,13 @@ def _no_tracebacks(caplog):
 
 
 @pytest.fixture
-def shop(raftcoord_cluster, database, tables, variant):
-    with open_shop(raftcoord_cluster, database, variant) as opened:
+def mode():
+    return "by id"
+
+
+@pytest.fixture
+def shop(database, tables, variant, mode):
+    with open_shop(database, variant, mode) as opened:
         yield opened
 
 
@@ -62,6 +68,13 @@ def lose_message(shop, point):
     if not point.is_write:
         raise ConnectionResetError
     raise Unavailable("lost") if point.when == "before" else OutcomeUnknown("lost")
+
+
+def repeat_write(shop, point, *, meanwhile=None):
+    """Send a write again, as the client does after a lost response."""
+    if meanwhile is not None:
+        meanwhile(shop, point)
+    shop.must_repeat = True
 
 
 def time_out(shop, point):
@@ -86,6 +99,11 @@ FAULTS = {
     "freeze": freeze,
     "freeze and timeout": partial(freeze, seconds=TIMEOUT + 1),
 }
+REPEATS = {
+    "at once": repeat_write,
+    "after a freeze": partial(repeat_write, meanwhile=freeze),
+    "after a timeout": partial(repeat_write, meanwhile=time_out),
+}
 
 
 def each_order(shop, fault, stories, selects=lambda point: True, **options):
@@ -102,26 +120,45 @@ def each_order(shop, fault, stories, selects=lambda point: True, **options):
 
 
 @on_sqlite
-def test_the_points_surround_each_function_and_each_write(shop):
-    found = set()
+@each_mode
+def test_the_points_surround_each_function_and_each_write(shop, mode):
+    found, routes = set(), set()
     for story in STORIES.values():
         found.update(shop.points_of(story))
+        routes.update(shop.order.routes)
         shop.check()
         assert story.end in shop.effects()
     hooks = "(on_commit) notify", "(on_commit) ship", "(on_abort) cancel"
     subjects = {
         *("reserve", "release", "charge", "refund", "notify", "ship", "cancel"),
-        *("votes (on_abort) cancel", "votes reserve", "votes charge"),
-        "votes (on_commit) notify, (on_commit) ship",
+        *("votes reserve", "votes charge"),
         *(f"acks {name}" for name in ("reserve", "charge", *hooks)),
         *("failures charge", "failures (on_commit) notify"),
     }
+    if mode == "level 8":
+        subjects |= {"votes (on_abort) cancel", "votes (on_commit) notify, (on_commit) ship"}
+        assert routes == {"votes", "acks", "failures"}
+    else:  # the votes of hooks are part of the claim and of the last step
+        subjects.add("claim")
+        assert routes == {"runs:claim", "steps", "failures"}
     assert found == {Point(when, each) for when in ("before", "after") for each in subjects}
 
 
 @on_sqlite
+@pytest.mark.parametrize("mode", ["by id", "waiting"])
 @pytest.mark.parametrize("fault", FAULTS)
 def test_fault_at_each_point(shop, fault):
+    check_fault_at_each_point(shop, fault)
+
+
+@through("sqlite")
+@pytest.mark.parametrize("mode", ["level 8"])
+@pytest.mark.parametrize("fault", FAULTS)
+def test_fault_at_each_point_without_claims(shop, fault):
+    check_fault_at_each_point(shop, fault)
+
+
+def check_fault_at_each_point(shop, fault):
     reasons = set()
     for _ in each_order(shop, FAULTS[fault], STORIES):
         shop.finish()
@@ -131,7 +168,39 @@ def test_fault_at_each_point(shop, fault):
     assert reasons == {None, "vote", *(["timeout"] if "timeout" in fault else [])}
 
 
+def is_response(point):
+    """Select the responses to claims and steps, which have no idempotency key to rely on."""
+    return point.when == "after" and point.subject.startswith(("claim", "votes", "acks"))
+
+
 @on_sqlite
+@pytest.mark.parametrize("mode", ["waiting"])
+@pytest.mark.parametrize("repeat", REPEATS)
+def test_each_claim_and_step_can_be_repeated(shop, repeat):
+    for _ in each_order(shop, REPEATS[repeat], STORIES, is_response):
+        shop.finish()
+        shop.check()
+        assert "timeout" in repeat or shop.order.story.end in shop.effects(), shop.order
+
+
+@on_sqlite
+@pytest.mark.parametrize("mode", ["next"])
+def test_fault_around_the_step_that_claims_the_next_run(shop):
+    stories = {"shipped": STORIES["shipped"]._replace(failing=None)}
+    points = shop.points_of(stories["shipped"])
+    handover = Point("after", "votes greet")
+    assert points[points.index(handover) + 1] == Point("before", "reserve"), "no claim in between"
+    cases = [(*each, lambda point: "greet" in point.subject) for each in FAULTS.items()]
+    cases += [(*each, lambda point: point == handover) for each in REPEATS.items()]
+    for name, fault, selects in cases:
+        for _ in each_order(shop, fault, stories, selects):
+            shop.finish()
+            shop.check()
+            assert "timeout" in name or "ship" in shop.effects(), shop.order
+
+
+@on_sqlite
+@each_mode
 @pytest.mark.parametrize("fault", [die, lose_message, freeze])
 def test_payment_is_refunded_if_another_attempt_has_refused(shop, fault):
     refunded = 0
@@ -161,12 +230,10 @@ def test_fault_around_each_commit_of_a_server(shop):
 
 
 @on_servers
-def test_connection_lost_at_each_statement_of_a_commit(
-    raftcoord_cluster, database, tables, variant
-):
+def test_connection_lost_at_each_statement_of_a_commit(database, tables, variant):
     with ExitStack() as stack:
         cutter = stack.enter_context(closing(Cutter(database)))
-        opening = open_shop(raftcoord_cluster, database, variant, through=cutter.database)
+        opening = open_shop(database, variant, "by id", through=cutter.database)
         shop = stack.enter_context(opening)
         cutting = stack.enter_context(ExitStack())
         shop.on_write = cutting.close
