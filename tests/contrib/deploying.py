@@ -26,7 +26,7 @@ import sys
 import tempfile
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from itertools import permutations
@@ -40,7 +40,7 @@ from cluster.harness.waiting import PATIENCE, wait_for
 from raftcoord.client import Client, extensions
 from raftcoord.contrib import sql
 from tests.client.harness import listed_transactions
-from tests.cluster.harness import real_cluster
+from tests.cluster.harness import LocalCluster, real_cluster
 from tests.contrib import packages, servers
 from tests.contrib.django_shop import PARTS, POOL_SIZE, SOLD_OUT_PART, kind_of
 from tests.project.constraints import all_pins, write_constraints
@@ -61,8 +61,8 @@ REASONS = {
     "hanging": "timeout",
 }
 """The reason with which each kind of order is cancelled. All other kinds are shipped."""
-IN_DATABASE = {"reserve", "undo-reserve", "ship", "cancel"}
-"""The functions with `db=` that every release has."""
+IN_DATABASE = {"reserve", "undo-reserve", "ship", "cancel", "undo-accept"}
+"""The functions that use only the database, except the hook that release 2 adds."""
 STARTED, STOPPING = "the worker runs", "stopping; the running steps"
 """Parts of a worker's messages."""
 
@@ -97,25 +97,41 @@ def running_calls(log: str) -> Counter[tuple[str, str]]:
 class Shop:
     """The database and the processes of the shop. `exits` ends them.
 
+    Args:
+        release: that of the shop's code at first; see `django_shop.sagas`.
+        build: the folder with the raftcoord package that its processes import at first.
+
     Attributes:
         counts: what has happened so far.
     """
 
-    def __init__(self, folder: Path, nodes: str, runs: int, backlog: int, exits: ExitStack) -> None:
-        self._folder = folder
-        self._nodes = nodes
+    def __init__(
+        self,
+        cluster: LocalCluster,
+        exits: ExitStack,
+        *,
+        runs: int,
+        backlog: int,
+        release: int = 1,
+        build: Path = ROOT,
+    ) -> None:
+        for module in "django", "psycopg_pool":
+            packages.load(module)
+        self._folder = cluster.folder.parent
+        self._nodes = ",".join(f"127.0.0.1:{cluster.port + number}" for number in range(3))
         self._runs = runs
         self._backlog = backlog
         self._exits = exits
         self._placed = 0
-        self._release = 1
+        self._release = release
+        self._build = build
         self._payments = ""
-        self._client = exits.enter_context(Client(nodes))
+        self._client = exits.enter_context(Client(self._nodes))
         self._server = exits.enter_context(closing(servers.Server()))
         self._create_tables()
         self._provider = self._start("provider", f"{SHOP}.provider", kind=Helper)
         self._payments = self._provider.receive().decode().strip()
-        self._web = self._start("web-1", f"{SHOP}.web", kind=Helper)
+        self._web = self._start(f"web-{release}", f"{SHOP}.web", kind=Helper)
         self._stopped: list[Child] = []
         self._killed: list[Child] = []
         self._workers: list[Child] = []
@@ -137,7 +153,8 @@ class Shop:
 
     def _start(self, name: str, *words: str, kind: type[Child] = Child) -> Any:
         environment = os.environ | {
-            "PYTHONPATH": f"{ROOT}{os.pathsep}{packages.folder()}",
+            "PYTHONPATH": os.pathsep.join(map(str, (self._build, ROOT, packages.folder()))),
+            "BUILD": str(self._build),
             "DJANGO_SETTINGS_MODULE": f"{SHOP}.settings",
             "RAFTCOORD_NODES": self._nodes,
             "PGHOST": str(self._server.folder),
@@ -149,14 +166,14 @@ class Shop:
             "no_proxy": "127.0.0.1",
         }
         log = self._folder / f"{name}.log"
-        child = kind(name, [sys.executable, "-m", *words], log, ROOT, environment)
+        child = kind(name, [sys.executable, "-P", "-m", *words], log, ROOT, environment)
         child.start()
         self._exits.callback(child.wait, 0)
         return child
 
-    def _add_worker(self) -> None:
+    def _add_worker(self, *options: str) -> None:
         number = len(self._workers) + len(self._stopped) + len(self._killed)
-        options = f"--concurrency={CONCURRENCY}", f"--stop-timeout={2 * PATIENCE:g}s"
+        options += f"--concurrency={CONCURRENCY}", f"--stop-timeout={2 * PATIENCE:g}s"
         words = "raftcoord", "worker", f"{SHOP}.sagas:checkout", *options
         worker: Child = self._start(f"worker-{number}", *words)
         wait_for(lambda: STARTED in worker.log.read_text() or not worker.alive, "a worker's start")
@@ -358,7 +375,7 @@ class Shop:
 def _allowed_entries(kind: str, release: int) -> list[list[str]]:
     """Return the sequences in which the functions with `db=` may have committed for an order."""
     if kind not in REASONS:
-        hooks = ["ship"] if release == 1 else ["ship", "invoice"]
+        hooks = ["ship"] if release <= 1 else ["ship", "invoice"]
         return [["reserve", *each] for each in permutations(hooks)]
     unreserved = ["cancel"]
     released = ["reserve", "release", "cancel"]
@@ -377,43 +394,47 @@ def check_flat(periods: list[dict[str, Usage]]) -> None:
         assert late.threads <= early.threads + 2 * CONCURRENCY, text  # some are just ending
 
 
+def disturb(shop: Shop, changes: Sequence[Callable[[], None]], *, total: int, kills: int) -> None:
+    """Advance to this many orders, and spread the changes and the kills evenly over them."""
+    faults = [((number + 0.75) / (len(changes) + 1), each) for number, each in enumerate(changes)]
+    for number in range(kills):
+        kill = partial(shop.kill_worker, in_payment=number % 2 == 0)
+        faults.append(((number + 0.5) / (kills + 1), kill))
+    for share, fault in sorted(faults, key=itemgetter(0)):
+        shop.advance(int(total * share))
+        fault()
+    shop.advance(total)
+
+
+def operate(shop: Shop, changes: Sequence[Callable[[], None]], *, runs: int, kills: int) -> None:
+    """Finish all orders through these changes and the faults. Print the usage, and check it all."""
+    half = runs // 2
+    disturb(shop, changes, total=half, kills=kills)
+    shop.restart_database()
+    periods = []
+    for period in range(1, PERIODS + 1):
+        total = half + (runs - half) * period // PERIODS
+        periods.append(shop.measure(total))
+        for name, (memory, connections, files, threads) in periods[-1].items():
+            print(
+                f"up to run {total}: {name} {memory:.1f} MiB, {connections:g} database"
+                f" connections, {files:g} files, {threads:g} threads"
+            )
+    shop.check()
+    check_flat(periods)
+
+
 def run(folder: Path, *, runs: int, deployments: int, kills: int, backlog: int) -> Counter[str]:
     """Run the shop, print its usage, check the result, and return `Shop.counts`."""
-    for module in "django", "psycopg_pool":
-        packages.load(module)
     with real_cluster(folder) as cluster, ExitStack() as exits:
-        nodes = ",".join(f"127.0.0.1:{cluster.port + number}" for number in range(3))
-        shop = Shop(folder, nodes, runs, backlog, exits)
-        half = runs // 2
-        # Each kind of fault is spread evenly over the first half.
-        faults = [
-            ((number + 0.75) / (deployments + 1), shop.deploy) for number in range(deployments)
-        ]
-        for number in range(kills):
-            kill = partial(shop.kill_worker, in_payment=number % 2 == 0)
-            faults.append(((number + 0.5) / (kills + 1), kill))
-        for share, fault in sorted(faults, key=itemgetter(0)):
-            shop.advance(int(half * share))
-            fault()
-        shop.advance(half)
-        shop.restart_database()
-        periods = []
-        for period in range(1, PERIODS + 1):
-            total = half + (runs - half) * period // PERIODS
-            periods.append(shop.measure(total))
-            for name, (memory, connections, files, threads) in periods[-1].items():
-                print(
-                    f"up to run {total}: {name} {memory:.1f} MiB, {connections:g} database"
-                    f" connections, {files:g} files, {threads:g} threads"
-                )
-        shop.check()
-        check_flat(periods)
+        shop = Shop(cluster, exits, runs=runs, backlog=backlog)
+        operate(shop, [shop.deploy] * deployments, runs=runs, kills=kills)
         return shop.counts
 
 
-def main() -> None:
+def main(run: Callable[..., Counter[str]], description: str) -> None:
     """Run once, and print the counts. A violation ends the program with its assertion."""
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser = argparse.ArgumentParser(description=description.partition("\n")[0])
     parser.add_argument("--runs", type=int, default=2_000)
     parser.add_argument("--deployments", type=int, default=2)
     parser.add_argument("--kills", type=int, default=10)
@@ -432,4 +453,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(run, __doc__)

@@ -2,8 +2,10 @@
 
 import os
 
+import raftcoord
 from tests.contrib.django_shop import POOL_SIZE
 
+assert raftcoord.__file__.startswith(os.environ["BUILD"] + "/raftcoord/"), raftcoord.__file__
 PAYMENTS = os.environ["PAYMENTS"]
 RELEASE = int(os.environ["RELEASE"])
 INSTALLED_APPS = ["tests.contrib.django_shop"]
