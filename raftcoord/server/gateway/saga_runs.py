@@ -129,17 +129,16 @@ class SagaRuns:
 
     def _observe(self, number: int) -> _Times | None:
         """Return the times of an unfinished run, to be updated. Forget those of a finished one."""
-        record = self._machine.runs.unfinished(number)
-        times = self._times.get(number)
-        if record is None:
-            if times is not None:
-                del self._times[number]
-                self.on_change(number, times.prefixes)
+        if number not in self._times:
+            record = self._machine.transactions.table.rows.get(number)
+            if not (record and record.key and (prefixes := self.prefixes(number, record))):
+                return None
+            self._times[number] = self._times_of(number)
+            self._times[number].prefixes = prefixes
+        elif self._machine.runs.unfinished(number) is None:
+            self.on_change(number, self._times.pop(number).prefixes)
             return None
-        if times is None and (prefixes := self.prefixes(number, record)):
-            times = self._times[number] = self._times_of(number)
-            times.prefixes = prefixes
-        return times
+        return self._times[number]
 
     def _transaction_changed(self, event: Event) -> None:
         number = int(event.key)
