@@ -16,6 +16,8 @@ from tests.server.harness import Connection, Reply, until
 from tests.server.shared_limits import SharedLimit, Team
 
 LIMIT = 8
+CLAIMS = 2 * LIMIT
+"""A first claim takes two places of the reserve: one for itself and one for its queue."""
 WAITERS, WATCHES = "limits.max_lock_waiters", "limits.watches"
 
 Request = tuple[str, str, Any]
@@ -140,6 +142,26 @@ async def first_decision_waiter(team: Team) -> None:
     assert (await waiter).json()["decision"] == "abort"
 
 
+async def claim_of(team: Team) -> dict[str, Any]:
+    session = (await team.call("POST", "/v1/sessions", {"ttl": 600})).json()["id"]
+    return {"prefix": f"{team.name}-steps/a/", "session": session, "owner": "w", "wait": 60}
+
+
+async def fill_claims(team: Team) -> None:
+    body = await claim_of(team)
+    for number in range(CLAIMS - 1):
+        await send(team, "POST", "/v1/runs:claim", {**body, "owner": str(number)})
+    await until(lambda: team.server.gateway.due_runs.waiters == CLAIMS - 1)
+    for more in ({}, {"prefix": f"{team.name}-steps/b/", "wait": 0}):
+        assert (await team.call("POST", "/v1/runs:claim", body | more)).status == 503
+
+
+async def first_claim(team: Team) -> None:
+    await begin(team, "steps/a/1", ask="in_order")
+    reply = await team.call("POST", "/v1/runs:claim", await claim_of(team))
+    assert reply.json().get("run"), reply.json()
+
+
 async def fill_callbacks(team: Team) -> None:
     """Send sagas to two services that hang."""
     hanging: list[HttpRequest] = []
@@ -213,6 +235,7 @@ NODE_LIMITS = [
         WAITERS,
         {"max_waiting": LIMIT},
     ),
+    SharedLimit("claims", fill_claims, first_claim, WAITERS, {"max_waiting": CLAIMS}),
     SharedLimit("callbacks", fill_callbacks, first_saga, "callbacks.concurrency"),
     SharedLimit(
         "connections",

@@ -136,6 +136,16 @@ async def finished_transaction(team: Team, number: int) -> Reply:
     return reply
 
 
+async def claimed_run(team: Team, number: int) -> Reply:
+    prefix = f"{team.name}-steps/a/"
+    body = {"key": f"{prefix}{number}", "participants": ["a"], "timeout": 600, "ask": "in_order"}
+    for path, fields in (("/v1/runs", body), ("/v1/sessions", {"ttl": 600})):
+        if (reply := await team.call("POST", path, fields)).status != 200:
+            return reply
+    claim = {"prefix": prefix, "session": reply.json()["id"], "owner": "me", "meta": META}
+    return await team.call("POST", "/v1/runs:claim", claim)
+
+
 async def idempotency_key(team: Team, number: int, name: str = "{}") -> Reply:
     path, headers = f"/v1/locks/{team.name}-a", {"Idempotency-Key": name.format(number)}
     reply = await team.call("POST", f"{path}/acquire", {"owner": "me", "ttl": 600}, **headers)
@@ -153,6 +163,7 @@ RECORDS: dict[Add, str] = {
     lock: "locks",
     lock_in_session: "locks",
     closed_lock: "locks",
+    claimed_run: "locks",
     waiter: "locks",
     vacant_election: "locks",
     slot: "slots",

@@ -1,0 +1,1 @@
+"""Tests of the claims and steps of the runs of a `Saga`."""
