@@ -4,7 +4,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, get_args
 
-from raftcoord import hashring
+from raftcoord import hashring, saga_hooks
 from raftcoord.commands import LEVELS, AnyCommand
 from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
 from raftcoord.machine import budget, execution, founding, successor
@@ -95,6 +95,7 @@ def test_constants_that_shape_the_state_keep_their_released_values() -> None:
     assert (idempotency.OVERHEAD, locks.MAX_FORCED, errors.RETRY_AFTER) == (1_024, 1_000, 1_000)
     assert (execution.EXPIRIES_PER_ENTRY, execution.CHANGES_PER_ENTRY) == (256, 4_096)
     assert state.PRIORITY_GRACE == 1_000
+    assert (saga_hooks.ON_COMMIT, saga_hooks.ON_ABORT) == ("(on_commit) ", "(on_abort) ")
     assert (scheduler.MAX_GRANTS, scheduler.MAX_CHANGES, scheduler.MAX_OVERTAKEN) == (256, 4_096, 8)
     assert (scheduler.MAX_CLOSED_SCANNED, scheduler.MAX_OTHER_WAITS, scheduler.MAX_LISTED) == (
         256,

@@ -57,6 +57,7 @@ def named(route: Route) -> str:
     return f"{route.method} {route.path}"
 
 
+_HOLDER = {"prefix": "steps/a/", "session": 1, "owner": "o"}
 BODIES: dict[str, Any] = {
     "/v1/sessions": {"ttl": 10},
     "/v1/locks:acquire": {"names": ["a"], "owner": "o", "ttl": 5},
@@ -67,6 +68,9 @@ BODIES: dict[str, Any] = {
     "/v1/transactions/{id}/votes": {"participant": "a", "vote": "commit"},
     "/v1/transactions/{id}/failures": {"participant": "a", "error": "e"},
     "/v1/transactions/{id}/acks": {"participant": "a"},
+    "/v1/runs": {"participants": ["a"], "timeout": 5, "ask": "in_order", "key": "steps/a/1"},
+    "/v1/runs:claim": _HOLDER,
+    "/v1/transactions/{id}/steps": {**_HOLDER, "token": 1, "participant": "a", "vote": "commit"},
     "/v1/keys:commit": {"operations": [{"op": "delete", "key": "a"}]},
     "/v1/access:begin": {"identity": "a"},
     "/transaction": {"key": "a", "expire": 5, "value": "v"},

@@ -95,7 +95,7 @@ def test_white_space_and_escapes_do_not_count_towards_the_size_of_meta() -> None
 def test_padded_numbers_do_not_count_towards_the_size_of_meta() -> None:
     numbers = b"\xdc" + (60_000).to_bytes(2) + (b"\xd3" + (1).to_bytes(8)) * 60_000
     body = {"participants": ["a"], "timeout": 1, "meta": {"a": msgspec.Raw(numbers)}}
-    decoded = Body(begin._Begin).decode(msgspec.msgpack.encode(body), msgpack=True)
+    decoded = Body(begin.Begin).decode(msgspec.msgpack.encode(body), msgpack=True)
     assert decoded.meta == {"a": [1] * 60_000}
 
 
