@@ -10,7 +10,7 @@ import aiohttp
 
 from bench.errors import BenchError
 from bench.folders import data_folder
-from bench.scenarios.stalls import grpc, keys, routes, states
+from bench.scenarios.stalls import grpc, keys, routes, sagas, states
 from bench.scenarios.stalls.run import Run, TimedCluster
 from bench.systems.nodes import running
 
@@ -56,11 +56,12 @@ def stalls(
         BenchError: a request failed, or no section was selected.
     """
     found: dict[str, float] = {}
-    parts = (routes.SECTIONS, states.SECTIONS, keys.SECTIONS, grpc.SECTIONS)
+    parts = (routes.SECTIONS, states.SECTIONS, keys.SECTIONS, grpc.SECTIONS, sagas.SECTIONS)
     with data_folder(data, anywhere=True) as folder:
         for number, part in enumerate(parts[:1] if is_short else parts):
             if chosen := [one for one in part if one.__name__.endswith(tuple(only) or "")]:
-                found |= measure(TimedCluster(folder / str(number)), chosen, say, is_short=is_short)
+                kind = sagas.ImpatientCluster if part is sagas.SECTIONS else TimedCluster
+                found |= measure(kind(folder / str(number)), chosen, say, is_short=is_short)
     if not found:
         raise BenchError(f"--stalls has no cases for {', '.join(only)}; try --only keys")
     return found

@@ -28,6 +28,7 @@ from raftcoord.server.handling.request import MAX_BODY
 from raftcoord.server.routes.etcd.locks import NAME_BYTES
 from raftcoord.server.routes.keys.values import MAX_CONTAINERS
 from raftcoord.server.routes.ring_lookups import LOOKUP_KEYS
+from raftcoord.server.routes.transactions.runs import MAX_PREFIX, MAX_STEPS
 from raftcoord.validation.option_fields import MAX_HEADERS
 
 ALLOWED, REFUSED, FLOODED = "largest allowed", "smallest refused", "1 MB in a field"
@@ -322,6 +323,23 @@ async def transactions(run: Run) -> None:
     await limits(run, Call(f"POST {path}/rollback", [other["id"]]))
 
 
+async def claims(run: Run) -> None:
+    """Measure the requests of a `Saga`, with the longest prefix and the most steps."""
+    prefix, steps = text("steps/s/", MAX_PREFIX), texts(MAX_STEPS)
+    participants = steps[: TransactionBounds.PARTICIPANTS]
+    saga = {"participants": participants, "timeout": DAY, "ask": "in_order", "key": f"{prefix}k"}
+    begin = Call("POST /v1/runs", body={**saga, "meta": TRANSACTION_META})
+    number = (await limits(run, begin, {"participants": [*participants, "p"]}))["id"]
+    session = (await run.send(Call("POST /v1/sessions", body={"ttl": DAY})))["id"]
+    holder = {**OWNER, "prefix": prefix, "session": session, "steps": steps, "meta": META}
+    one_more = ({"prefix": f"a{prefix}"}, {"steps": [*steps, "s"]}, {"meta": LONG_META})
+    await limits(run, Call("POST /v1/runs:claim", body={**holder, "wait": 1}), *one_more)
+    result: dict[str, Any] = {"a": [[]] * (TransactionBounds.STEP_RESULT_BYTES // 3 - 3)}
+    vote = {"token": 1, "participant": participants[0], "vote": "commit", "result": result}
+    step = Call("POST /v1/transactions/{id}/steps", [number], {**holder, **vote, "next": True})
+    await limits(run, step, *one_more)
+
+
 async def keys(run: Run) -> None:
     path, value, count = "/v1/keys/{key}", json.loads(LARGEST_VALUE), KeyBounds.COMMIT_OPERATIONS
     put = Call(f"PUT {path}", [KEY], {"value": value, "ttl": DAY})
@@ -473,6 +491,6 @@ async def members(run: Run) -> None:
 
 
 SECTIONS = (
-    *(sessions, locks, elections, slots, rings, partitions, transactions, keys, etcd_keys),
-    *(simple, dtm, stream, node, access, members),
+    *(sessions, locks, elections, slots, rings, partitions, transactions, claims, keys),
+    *(etcd_keys, simple, dtm, stream, node, access, members),
 )

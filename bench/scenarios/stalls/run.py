@@ -217,6 +217,27 @@ class Run:
         """Send the next requests to the current leader."""
         self.port = self._cluster.settle().port
 
+    def term(self) -> int:
+        """Return the highest Raft term."""
+        return self._cluster.term()
+
+    def kill_leader(self) -> str:
+        """Kill the leader and return its id. Send the next requests to its successor."""
+        leader, followers = self._cluster.roles()
+        leader.child.kill()
+
+        def successors() -> list[Node]:
+            views = ((node, self._cluster.view(node)) for node in followers)
+            return [node for node, view in views if view is not None and view.me == view.leader]
+
+        self.port = wait_for(successors, "a new leader")[0].port
+        return leader.child.name
+
+    def start(self, name: str) -> None:
+        """Start a stopped node, and wait until it has caught up."""
+        next(node.child for node in self._cluster.nodes if node.child.name == name).start()
+        self.find_leader()
+
     def stop_follower(self) -> str:
         """Stop a follower and return its id."""
         follower = self._cluster.roles()[1][0].child

@@ -15,6 +15,8 @@ from typing import Any
 
 INTERVAL = 0.001
 SHORTEST = 0.002
+IDLE_QUEUE = 5.0
+"""Seconds after which a node drops an unused queue of runs, in place of a minute."""
 
 
 def record_turns(file: Path, before: float) -> None:
@@ -29,6 +31,7 @@ def record_turns(file: Path, before: float) -> None:
 if __name__ == "__main__":
     from raftcoord.cli import main
     from raftcoord.consensus.raft import retention
+    from raftcoord.server.gateway import due_runs
     from raftcoord.server.gateway.gateway import Gateway
 
     turns_file, open_gateway = Path(sys.argv.pop(1)), Gateway.open
@@ -40,4 +43,5 @@ if __name__ == "__main__":
     Gateway.open = open_and_record  # type: ignore[method-assign,assignment]
     # The leader must not keep its log for a stopped follower, which is to load a snapshot.
     retention.SILENCE = 0.0  # type: ignore[misc]
+    due_runs.IDLE_QUEUE = IDLE_QUEUE  # type: ignore[misc]
     main(prog_name="raftcoord")
