@@ -71,9 +71,9 @@ class RunQueue:
 
     def put(self, due: Due) -> None:
         """Add a run, or replace its time."""
-        self.discard(due.number)
-        self._current[due.number] = due
-        self._order.update([due], present=(due,))
+        former = self._current.get(due.number, due)
+        self._current[due.number] = due  # removing it first would make the dict resize
+        self._order.update([former, due], present=(due,))
 
     def discard(self, number: int) -> None:
         """Remove a run if it is in the queue."""
