@@ -9,5 +9,6 @@ libraries. Confirm a gain with `--versus`.
 - `tracer`: the counting.
 - `cases`: the requests, and the program that counts them.
 - `stream`: their translation for `/v1/stream`.
+- `runs`: the requests of a `Saga`.
 - `record`: the recorded counts, and the check against them.
 """

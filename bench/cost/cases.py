@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from bench.cost.nodes import NODES, SteadyLoop, start_nodes
+from bench.cost.runs import RunDialect
 from bench.cost.stream import StreamDialect
 from bench.cost.tracer import counting
 from bench.load.dialects import Dialect, RaftcoordDialect, Response, UnexpectedResponse, expect_ok
@@ -49,6 +50,7 @@ LOADS = {
     "at-follower": Load("lock", at_follower=True),
     "production": Load("lock", is_production=True),
     "transaction": Load("transaction"),
+    "saga-run": Load("run", dialect=RunDialect),
     "keepalive": Load("keepalive"),
     "stream-lock": Load("lock", dialect=StreamDialect),
     "stream-renew": Load("keepalive", dialect=StreamDialect),

@@ -21,6 +21,7 @@ from raftcoord.commands import (
     OpenSession,
     PutRing,
     RaiseLevel,
+    StepRun,
     VoteTransaction,
     encode,
 )
@@ -193,7 +194,7 @@ def test_a_search_for_deadlocks_pauses_between_holders() -> None:
     assert driver.machine.locks.get("x").queue == 1
 
 
-@pytest.mark.parametrize("command", ["begin", "commit", "join"])
+@pytest.mark.parametrize("command", ["begin", "commit", "step", "join"])
 def test_a_command_hashes_a_cold_ring_in_steps(command: str, hashed: list[int]) -> None:
     driver = Driver()
     driver.do(OpenSession(60_000))
@@ -203,9 +204,11 @@ def test_a_command_hashes_a_cold_ring_in_steps(command: str, hashed: list[int]) 
     guard = Guard(ring="r", key="k", member=driver.machine.rings.settled("r", "k") or "m0")
     begin = BeginTransaction(("p",), 9_000, "on_request", votes={"p": "commit"}, guards=(guard,))
     driver.do(begin)
+    driver.do(BeginTransaction(("p",), 9_000, "auto", guards=(guard,), key="steps/s/1"))
     commands = {
         "begin": begin,
         "commit": CommitTransaction(1),
+        "step": StepRun("steps/s/", 1, "w", token=1, id=2, participant="p", vote="commit"),
         "join": JoinRing("r", "n", session=1),
     }
     restarted = copy_of(driver.machine)

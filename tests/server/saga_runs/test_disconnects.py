@@ -130,3 +130,30 @@ async def test_abandoned_claim_of_unknown_outcome_is_cancelled(cluster: Cluster)
     await caller.disconnect()
     await cluster.sleep(6)
     assert cluster.locked() == []
+
+
+@pytest.mark.parametrize("kind", ["claim", "step"])
+@in_cluster()
+async def test_end_of_the_input_counts_as_a_disconnect(cluster: Cluster, kind: str) -> None:
+    """A process that exits closes its connections without a reset."""
+    path, body, _ = await request_that_claims(cluster, kind)
+    caller = Caller(cluster, "fast")
+    cluster.node.hold()
+    await caller.send(path, body)
+    if not caller.wire.protocol.eof_received():
+        caller.wire.close()
+    await cluster.sleep()
+    cluster.node.resume()
+    await cluster.sleep()
+    assert cluster.locked() == []
+
+
+@in_cluster()
+async def test_abandoned_claims_are_no_deaths(cluster: Cluster) -> None:
+    path, body, number = await request_that_claims(cluster, "by id")
+    for _ in range(3):
+        caller = Caller(cluster, "stream")
+        caller.wire.closing = True
+        await caller.send(path, body)
+        await caller.disconnect()
+    assert number_of(await cluster.claim()) == number
