@@ -27,3 +27,21 @@ class Order(Saga):
         if isinstance(action, BaseException):
             raise action
         return action(message) if callable(action) else action
+
+
+class Hooked(Order):
+    """An `Order` with the `on_commit` hooks M and N, and the `on_abort` hook Z."""
+
+    def __init__(self, steps="xb", *, options=(), **script):
+        super().__init__(steps, name="order", options=options, **script)
+        self.on_commit(self.call_hook, name="m")
+        self.on_abort(self.call_hook, name="z")
+        self.on_commit(self.call_hook, name="n")
+
+    def call_hook(self, message):
+        name = message.participant[-1].upper()
+        self.calls += name
+        action = (self.script.get(name) or [None]).pop(0)
+        if isinstance(action, BaseException):
+            raise action
+        return action and action(message)

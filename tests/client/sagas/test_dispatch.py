@@ -16,8 +16,7 @@ from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.commands import RUN_CLAIMS, ClaimRun, Envelope, RaiseLevel, encode
 from raftcoord.errors import OutcomeUnknown
 from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
-from tests.client.sagas.helpers import Order
-from tests.client.sagas.test_hooks import Hooked
+from tests.client.sagas.helpers import Hooked, Order
 from tests.cluster.harness import wait_for
 
 HOUR = 3_600
