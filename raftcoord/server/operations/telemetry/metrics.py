@@ -247,8 +247,8 @@ def _members(status: NodeStatus) -> Iterator[Metric]:
 def _waiting(context: MetricSources, status: NodeStatus) -> Iterator[Metric]:
     queues = _labelled(
         "waiting",
-        "Length of each queue at this node: waiting `acquires`; pending `commands`, which are"
-        " `queued` for the log, `appended` or `forwarded` to the leader;"
+        "Length of each queue at this node: waiting `acquires` and `claims` of runs; pending"
+        " `commands`, which are `queued` for the log, `appended` or `forwarded` to the leader;"
         " messages `held` for a sync; `requests` that wait to start",
         "queue",
     )
@@ -258,6 +258,7 @@ def _waiting(context: MetricSources, status: NodeStatus) -> Iterator[Metric]:
         "commands": len(gateway.submissions),
         **{name: status.counters.get(name, 0) for name in _BACKLOG},
         "requests": context.starts.length,
+        "claims": gateway.due_runs.waiters,
     }
     for name, depth in depths.items():
         queues.add_metric((name,), depth)
