@@ -1,6 +1,6 @@
-"""`raftcoord worker`: run the steps of sagas, and relay their databases, as a service.
+"""`raftcoord worker`: run sagas and pollers, and relay their databases, as a service.
 
-- `loading`: imports the sagas.
+- `loading`: imports the sagas and pollers.
 - `running`: runs them.
 - `relays`: delivers each database's outbox, and finishes its prepared parts.
 - `stopping`: the signals and `--stop-timeout`.
@@ -33,20 +33,20 @@ _log: Final = logging.getLogger("raftcoord.sagas")
 
 
 @click.command()
-@click.argument("names", metavar="[MODULE:SAGA]...", nargs=-1)
+@click.argument("names", metavar="[MODULE:SAGA | MODULE:POLLER]...", nargs=-1)
 @click.option(
     "--concurrency",
     type=click.IntRange(min=1),
     default=8,
     show_default=True,
-    help="Runs of each saga to continue at the same time.",
+    help="Runs of each saga, and rounds of each poller, at the same time.",
 )
 @click.option(
     "--stop-timeout",
     type=duration(),
     default=f"{STOP_TIMEOUT:g}s",
     show_default=True,
-    help="Time that the running steps get after SIGTERM or Ctrl-C.",
+    help="Time that the running steps and rounds get after SIGTERM or Ctrl-C.",
 )
 @click.option(
     relays.OPTION,
@@ -55,7 +55,7 @@ _log: Final = logging.getLogger("raftcoord.sagas")
     multiple=True,
     help="Also relay and recover this database, given as for `tx recover --dsn`. Repeatable.",
 )
-@click.option("--no-relay", is_flag=True, help="Do not relay the databases of db= functions.")
+@click.option("--no-relay", is_flag=True, help="Do not relay the databases that db= names.")
 @PREFIX
 @click.option(
     "--log-level",
@@ -77,24 +77,26 @@ def worker(
     nodes: str,
     ca: str | None,
 ) -> None:
-    """Run the steps of sagas until SIGTERM or Ctrl-C.
+    """Run the steps of sagas and the rounds of pollers until SIGTERM or Ctrl-C.
 
-    Name each Saga like app.sagas:order; the current folder is searched first. If
+    Name each Saga or Poller like app.sagas:order; the current folder is searched first. If
     DJANGO_SETTINGS_MODULE is set, Django is set up. RAFTCOORD_NODES and the other variables of the
     client may be set by these imports, as from a file .env.
 
-    The worker also does the work of `tx recover --follow` for the database of each function with
-    db=, and for each --database. With --database, it needs no saga. An outage of the cluster or of
-    a database does not end the worker.
+    The worker also does the work of `tx recover --follow` for each db=, and for each --database.
+    With --database, it needs no saga or poller. A poller also runs if its database cannot be
+    relayed, which --log-level info shows. An outage of the cluster or of a database does not end
+    the worker.
 
-    After a signal, no further step starts, and the running ones may finish. A second signal ends
-    the worker at once. Other workers repeat an interrupted step after the saga's ttl.
+    After a signal, no further step starts, and the running ones may finish. A poller's keys move to
+    the other workers when its running rounds have ended. A second signal ends the worker at once.
+    Other workers then repeat an interrupted step, or take over the keys, after the ttl.
 
-    Exit status 0 after an orderly stop, and 1 if a step outlasted --stop-timeout or called
-    sys.exit().
+    Exit status 0 after an orderly stop, and 1 if a step or round outlasted --stop-timeout, or a
+    step called sys.exit(). A worker that is removed from a poller's ring stops with an error.
     """
     if not names and not dsns:
-        raise click.UsageError(f"Missing argument 'MODULE:SAGA...', or {relays.OPTION}.")
+        raise click.UsageError(f"Missing argument {loading.FORMS}, or {relays.OPTION}.")
     if dsns and any("=" in name for name in names):  # it may be the `password=` of a DSN
         raise click.UsageError(f"Got unexpected extra arguments. Put {relays.OPTION} in quotes.")
     source = click.get_current_context().get_parameter_source("nodes")
@@ -107,31 +109,41 @@ def worker(
     output.print_each_line_at_once()
     stop = Stop(stop_timeout)
     stop.take_signals()  # a container's first process would ignore SIGTERM during the imports
-    sagas = loading.load_all(names)
+    sagas, pollers = loading.load_all(names)
+    if pollers:
+        stop.running = "steps and rounds" if sagas else "rounds"
     stop.take_signals()  # an import may have replaced the handlers
     if not has_address:
         nodes = os.environ[addresses.NODES] = os.environ.get(addresses.NODES) or nodes
     output.configure_logging(log_level)
     relayed = [] if no_relay else relays.declared_by(sagas, has_dsns=bool(dsns))
     relayed += relays.named_by(dsns)
+    if not no_relay:
+        relayed += relays.of_pollers(pollers, beside=sagas)
     for saga, name in sagas.items():
         report_exits(saga)
         _warn_of_blocking_functions(saga, name)
     try:
         if names:
             warn(f"the worker runs {', '.join(dict.fromkeys(names))}")
-        if relayed:
-            warn(f"the worker relays {', '.join(relay.label for relay in relayed)}")
-        elif not no_relay:
-            warn(f"the worker relays no outbox; sql.saga needs {relays.OPTION} or `tx recover`")
+        if sagas or dsns:  # most pollers use no outbox
+            _announce(relayed, no_relay=no_relay)
         with relays.relaying(relayed, stop, prefix=prefix, nodes=nodes, ca=ca):
-            running.work_until_stopped(list(sagas), concurrency, stop, nodes=nodes, ca=ca)
+            running.work_until_stopped([*sagas, *pollers], concurrency, stop, nodes=nodes, ca=ca)
     except RaftcoordError as error:
         fail(error)
     except SystemExit:  # with the step's own status, it could pass for an orderly stop
         traceback.print_exc()
-        warn("a step has called sys.exit(), which ends its worker: raise an exception instead")
+        caller = "a step or round" if pollers else "a step"
+        warn(f"{caller} has called sys.exit(), which ends its worker: raise an exception instead")
         sys.exit(STEPS_INTERRUPTED)
+
+
+def _announce(relayed: list[relays.Relay], *, no_relay: bool) -> None:
+    if relayed:
+        warn(f"the worker relays {', '.join(relay.label for relay in relayed)}")
+    elif not no_relay:
+        warn(f"the worker relays no outbox; sql.saga needs {relays.OPTION} or `tx recover`")
 
 
 def _warn_of_blocking_functions(saga: Saga, name: str) -> None:

@@ -1,4 +1,4 @@
-"""Imports the application's sagas. Each mistake in a name is a usage error."""
+"""Imports the application's sagas and pollers. Each mistake in a name is a usage error."""
 
 from __future__ import annotations
 
@@ -8,41 +8,78 @@ import traceback
 from collections.abc import Callable
 from functools import partial, reduce
 from importlib import import_module
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 import click
 
-from raftcoord.client import Saga
-from raftcoord.client.sagas.steps import needs_async_client
+from raftcoord.client import Poller, Saga
+from raftcoord.client.pollers import poller
+from raftcoord.client.sagas import steps
 from raftcoord.errors import RaftcoordError
 
+FORMS: Final = "MODULE:SAGA or MODULE:POLLER"
 
-def load_all(names: tuple[str, ...]) -> dict[Saga, str]:
-    """Set up Django if it is configured, and return each saga with one of its names."""
+
+class Application(NamedTuple):
+    """What the worker runs, each with one of its names on the command line."""
+
+    sagas: dict[Saga, str]
+    pollers: dict[Poller, str]
+
+
+def needs_async_client(declared: Saga | Poller) -> bool:
+    """Return whether it has a coroutine function. Raises Malformed if it cannot run."""
+    if isinstance(declared, Saga):
+        return steps.needs_async_client(declared)
+    return poller.needs_async_client(declared)
+
+
+def load_all(names: tuple[str, ...]) -> Application:
+    """Set up Django if it is configured, and import the sagas and pollers."""
     sys.path.insert(0, os.getcwd())
     if os.environ.get("DJANGO_SETTINGS_MODULE"):
         _importing("Django and DJANGO_SETTINGS_MODULE", lambda: import_module("django").setup())
-    return {_load(name): name for name in names}
+    loaded = {_load(name): name for name in names}
+    pollers = {each: name for each, name in loaded.items() if isinstance(each, Poller)}
+    _check_rings(pollers)
+    sagas = {each: name for each, name in loaded.items() if isinstance(each, Saga)}
+    return Application(sagas=sagas, pollers=pollers)
 
 
-def _load(name: str) -> Saga:
+def _check_rings(pollers: dict[Poller, str]) -> None:
+    """Reject two pollers of one name, each of which would silently poll only half of its keys."""
+    by_ring: dict[str, str] = {}
+    for each, name in pollers.items():
+        if (first := by_ring.setdefault(each._name, name)) != name:
+            text = (
+                f"{first} and {name} are both named {each._name!r}; give each Poller its own name"
+            )
+            raise click.UsageError(text)
+
+
+def _load(name: str) -> Saga | Poller:
     module_name, _, path = name.partition(":")
     if not module_name or not path:
-        raise click.UsageError(f"{name} is not MODULE:SAGA, such as app.sagas:order")
+        raise click.UsageError(f"{name} is not {FORMS}, such as app.sagas:order")
     module = _importing(module_name, partial(import_module, module_name))
     try:
-        saga = reduce(getattr, path.split("."), module)
+        found = reduce(getattr, path.split("."), module)
     except AttributeError:
-        known = [each for each, value in vars(module).items() if isinstance(value, Saga)]
-        text = f"{module_name} has no {path}; its sagas: {', '.join(known) or 'none'}"
+        known = f"its sagas: {_names_in(module, Saga)}; its pollers: {_names_in(module, Poller)}"
+        text = f"{module_name} has no {path}; {known}"
         raise click.UsageError(text) from None
-    if not isinstance(saga, Saga):
-        raise click.UsageError(f"{name} is a {type(saga).__name__}, not a Saga")
+    if not isinstance(found, Saga | Poller):
+        raise click.UsageError(f"{name} is a {type(found).__name__}, not a Saga or a Poller")
     try:
-        needs_async_client(saga)
+        needs_async_client(found)
     except RaftcoordError as error:
         raise click.UsageError(f"{name}: {error.detail}") from None
-    return saga
+    return found
+
+
+def _names_in(module: object, kind: type) -> str:
+    names = [name for name, value in vars(module).items() if isinstance(value, kind)]
+    return ", ".join(names) or "none"
 
 
 def _importing(subject: str, load: Callable[[], Any]) -> Any:

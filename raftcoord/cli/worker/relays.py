@@ -2,6 +2,9 @@
 
 Each relay has its own thread and connection, and the process may end in the middle of its work.
 Another relay then takes over its rows after 10 seconds.
+
+Most pollers use their `db=` only for its fence, and their operator knows of no relay. So the relay
+of such a database is *quiet*: it warns of nothing until it has seen a row or a prepared part.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ import re
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -21,7 +24,8 @@ from raftcoord.cli.databases.base import Database
 from raftcoord.cli.databases.dsn import database_of
 from raftcoord.cli.databases.following import FOLLOW_EVERY, RECONNECT, Findings, follow
 from raftcoord.cli.worker.stopping import Stop
-from raftcoord.client import Client, Misused, Saga
+from raftcoord.client import Client, Misused, Poller, Saga
+from raftcoord.client.pollers import poller
 from raftcoord.client.runtime import threads
 from raftcoord.client.sagas.steps import databases_of
 from raftcoord.errors import Malformed, printable
@@ -41,6 +45,10 @@ _NO_TABLES: Final = (
     "%s has no outbox yet; the relay waits for one. If the application has already used its outbox,"
     " check that this is the same database"
 )
+_NOT_RELAYED: Final = (
+    "%s. This matters only if a round uses sql.saga or the outbox: then pass the database's address"
+    f" as {OPTION} DSN"
+)
 _PASSWORD: Final = re.compile(
     r"""(?<=://)[^\s:/]*:\S*(?=@)|(?<=password=)(?:'[^']*'|[^\s&"]+)""", re.IGNORECASE
 )
@@ -49,7 +57,7 @@ _log: Final = logging.getLogger("raftcoord.relay")
 
 
 class _Declared(Database):
-    """The `db=` of a saga's function. Its driver is not known before it connects."""
+    """The `db=` of a saga's function or a poller. Its driver is not known before it connects."""
 
     error = Exception
 
@@ -71,12 +79,16 @@ class Relay:
         label: names the database in the log, without a secret.
         is_optional: `--database` may name the same database, so it is no error if this connection
             cannot be used for a relay.
+        is_quiet: the application may have no use for a relay; see the module's docstring.
     """
 
-    def __init__(self, label: str, database: Database, *, is_optional: bool = False) -> None:
+    def __init__(
+        self, label: str, database: Database, *, is_optional: bool = False, is_quiet: bool = False
+    ) -> None:
         self.label = printable(label)
         self._database = database
         self._is_optional = is_optional
+        self._is_quiet = is_quiet
         self._reported: set[Part] = set()
         self._active_at = math.inf
         """When the last round or attempt to connect ended; infinite while the relay is not run."""
@@ -98,7 +110,7 @@ class Relay:
                     if not stop.is_set():  # the stop closes the client
                         cause = self._database.one_line(error).replace("--dsn", OPTION)
                         self._warn(f"failed, and retries: {cause}")
-                if stop.wait(RECONNECT):
+                if stop.wait(FOLLOW_EVERY if self._is_quiet else RECONNECT):
                     return
         finally:
             self._active_at = math.inf
@@ -112,10 +124,13 @@ class Relay:
             )
 
     def _use_connection(self, client: Client, prefix: str, stop: threading.Event) -> None:
-        from raftcoord.contrib.sql import recovery
+        from raftcoord.contrib.sql import backlog, recovery
 
         with self._database.connect() as connection:
-            if not self._has_checked_tables and recovery.lacks_tables(connection):
+            if self._is_quiet:
+                with suppress(Exception):  # the driver's; the recovery may need fewer rights
+                    self._is_quiet = not any(backlog(connection))
+            elif not self._has_checked_tables and recovery.lacks_tables(connection):
                 _log.warning(_NO_TABLES, self.label)
             self._has_checked_tables = True
             for findings in follow(
@@ -132,6 +147,8 @@ class Relay:
                     return
 
     def _report(self, findings: Findings) -> None:
+        if findings.parts or findings.refusal is not None:
+            self._is_quiet = False
         for part in findings.parts:
             level, text = _describe(part, findings.reasons)
             _log.log(level, "%s: %s", self.label, printable(text))
@@ -144,14 +161,18 @@ class Relay:
 
     def _warn(self, text: str, *, is_outage: bool = True) -> None:
         """Log a problem, unless one was logged in the last `LOG_EVERY` seconds."""
-        if time.monotonic() >= self._warned_at + LOG_EVERY:
+        if self._is_quiet:
+            _log.debug("the relay of %s %s", self.label, printable(text))
+        elif time.monotonic() >= self._warned_at + LOG_EVERY:
             self._warned_at = time.monotonic()
             self._owes_all_clear = is_outage
             _log.warning("the relay of %s %s", self.label, printable(text))
 
     def _give_up(self, error: Malformed) -> None:
         """Report a driver that has no recovery, which no retry would change."""
-        if self._is_optional:
+        if self._is_quiet:
+            _log.info(_NOT_RELAYED, f"{self.label} is not relayed, because {error}")
+        elif self._is_optional:
             _log.warning(
                 "%s is not relayed: %s; check that a %s names it", self.label, error, OPTION
             )
@@ -205,6 +226,21 @@ def declared_by(sagas: Mapping[Saga, str], *, has_dsns: bool) -> list[Relay]:
             _log.warning("%s; check that a %s names it", error.detail, OPTION)
         else:
             relays.append(Relay(str(db), _Declared(db), is_optional=has_dsns))
+    return relays
+
+
+def of_pollers(pollers: Iterable[Poller], *, beside: Iterable[Saga]) -> list[Relay]:
+    """Return a quiet relay for each `db=` that can be relayed, unless a saga has it too."""
+    of_sagas = {db for saga in beside for db in databases_of(saga)}
+    databases: list[Any] = [db for each in pollers for db in poller.databases_of(each)]
+    relays = []
+    for db in dict.fromkeys(db for db in databases if db not in of_sagas):
+        try:
+            db.check_relay()
+        except Misused as error:
+            _log.info(_NOT_RELAYED, error.detail)
+        else:
+            relays.append(Relay(str(db), _Declared(db), is_quiet=True))
     return relays
 
 

@@ -1,4 +1,4 @@
-"""Runs the sagas' workers in threads and in an event loop."""
+"""Runs the sagas and pollers in threads and in an event loop."""
 
 from __future__ import annotations
 
@@ -8,29 +8,29 @@ from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from functools import partial
 
+from raftcoord.cli.worker.loading import needs_async_client
 from raftcoord.cli.worker.stopping import Stop
-from raftcoord.client import AsyncClient, Client, Saga
+from raftcoord.client import AsyncClient, Client, Poller, Saga
 from raftcoord.client.runtime import threads, waits
-from raftcoord.client.sagas.steps import needs_async_client
 
 
 def work_until_stopped(
-    sagas: list[Saga], concurrency: int, stop: Stop, *, nodes: str, ca: str | None
+    declared: list[Saga | Poller], concurrency: int, stop: Stop, *, nodes: str, ca: str | None
 ) -> None:
-    """Run each blocking saga in a thread, and all others in one event loop, until all have ended.
+    """Run each blocking one in a thread, and all others in one event loop, until all have ended.
 
-    The main thread only waits, so that no step can delay the handling of a signal.
+    The main thread only waits, so that no step or round can delay the handling of a signal.
     """
-    if not sagas:
+    if not declared:
         stop.requested.wait()
-    asynchronous = [saga for saga in sagas if needs_async_client(saga)]
-    blocking = [saga for saga in sagas if saga not in asynchronous]
+    asynchronous = [each for each in declared if needs_async_client(each)]
+    blocking = [each for each in declared if each not in asynchronous]
     jobs = []
     with ExitStack() as exits:
         if blocking:
             client = exits.enter_context(Client(nodes, ca=ca))
-            for saga in blocking:
-                work = partial(saga.work, client, concurrency=concurrency, stop=stop.requested)
+            for each in blocking:
+                work = partial(each.work, client, concurrency=concurrency, stop=stop.requested)
                 jobs.append(_spawn(work, stop))
         if asynchronous:
             connect = partial(AsyncClient, nodes, ca=ca)
@@ -61,7 +61,7 @@ def _spawn(work: Callable[[], None], stop: Stop) -> Future[None]:
 
 
 async def _work_in_loop(
-    sagas: list[Saga], connect: Callable[[], AsyncClient], concurrency: int, stop: Stop
+    declared: list[Saga | Poller], connect: Callable[[], AsyncClient], concurrency: int, stop: Stop
 ) -> None:
     loop = asyncio.get_running_loop()
     stopped = asyncio.Event()
@@ -73,9 +73,9 @@ async def _work_in_loop(
 
     threads.start("raftcoord-stop", pass_on)
     async with connect() as client:
-        works = [saga.work(client, concurrency=concurrency, stop=stopped) for saga in sagas]
+        works = [each.work(client, concurrency=concurrency, stop=stopped) for each in declared]
         tasks = [asyncio.create_task(work) for work in works]
-        # Not a TaskGroup, which would cancel the other sagas' steps after an error.
+        # Not a TaskGroup, which would cancel the others' steps and rounds after an error.
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         stop.request()
         await asyncio.wait(tasks)

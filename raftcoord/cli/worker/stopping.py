@@ -25,10 +25,12 @@ class Stop:
 
     Attributes:
         requested: set by `request`.
+        running: what the stop waits for, in its messages.
     """
 
     def __init__(self, timeout: float) -> None:
         self.requested = waits.new_event()
+        self.running = "steps"
         self._timeout = timeout
         self._requested_at = 0.0
         self._lock = threading.Lock()
@@ -59,8 +61,8 @@ class Stop:
                 return
             self._requested_at = time.monotonic()
             self.requested.set()
-            warn(f"stopping; the running steps get {self._timeout:g} s")
-            text = f"steps or requests were still running after {self._timeout:g} s"
+            warn(f"stopping; the running {self.running} get {self._timeout:g} s")
+            text = f"{self.running} or requests were still running after {self._timeout:g} s"
             timer = threading.Timer(
                 self._timeout, _exit, (f"{text} (--stop-timeout)", STEPS_INTERRUPTED)
             )
