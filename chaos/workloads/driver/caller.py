@@ -26,9 +26,12 @@ class Caller(ABC):
     Attributes:
         name_prefix: prefix of lock and ring names, shared by all callers. It is unique to the run
             on an external cluster and empty otherwise.
+        is_operator: whether the cluster has access control, and requests without a `credential`
+            carry the operator's.
     """
 
     name_prefix = ""
+    is_operator = False
 
     def __init__(self, name: str, nodes: Iterable[str], random: Random) -> None:
         self.name = name

@@ -27,6 +27,9 @@ Arguments are named as in the API; durations are seconds.
 | transaction.vote | id, participant, vote, result? |
 | transaction.commit, .rollback, .retry, .forget; .ack | id; id, participant |
 | transaction.read; transactions.list | id, wait?; limit, after?, state? |
+| run.begin; run.fail; run.release | as saga.begin; id, participant, error, decision?; as for lock |
+| run.claim | prefix, session, owner, id?, wait?, steps? |
+| run.step | id, prefix, session, owner, token, participant, vote or decision, result?, next?, … |
 | watch.listen | prefix, since? |
 | key.put, key.delete | key, if_version? (0: absent); put: value, session?, ttl?, guards? |
 | key.read; keys.list | key; prefix, limit, after?, version? |
@@ -219,6 +222,11 @@ _KINDS: dict[str, Callable[[Arguments], Request]] = {
     "transaction.ack": _post("/v1/transactions/{}/acks", "id"),
     "transaction.read": _without_body("GET", "/v1/transactions/{}", "id"),
     "transactions.list": _without_body("GET", "/v1/transactions"),
+    "run.begin": _post("/v1/runs"),
+    "run.claim": _post("/v1/runs:claim"),
+    "run.step": _post("/v1/transactions/{}/steps", "id"),
+    "run.fail": _post("/v1/transactions/{}/failures", "id"),
+    "run.release": _post("/v1/locks/{}/release", "name"),
     "watch.listen": _without_body("GET", "/v1/watch"),
     "key.put": _conditional(_put("/v1/keys/{}", "key")),
     "key.delete": _conditional(_without_body("DELETE", "/v1/keys/{}", "key")),

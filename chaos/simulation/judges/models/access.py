@@ -28,6 +28,7 @@ from raftcoord.commands import (
     CancelAcquire,
     CancelWait,
     Choice,
+    ClaimRun,
     CommitKeys,
     CommitTransaction,
     DeleteKeys,
@@ -45,6 +46,7 @@ from raftcoord.commands import (
     RetryCallbacks,
     RollbackTransaction,
     Span,
+    StepRun,
     VoteTransaction,
 )
 from raftcoord.commands.access import (
@@ -157,6 +159,8 @@ class AccessModel(Model):
         identity, credential = entry.envelope.identity, entry.envelope.credential
         if tables.credentials and not isinstance(command, _BY_NODES):
             _check_command(tables, identity, credential, command, entry.machine.level)
+            if isinstance(command, ClaimRun | StepRun) and identity != OPERATOR:
+                _check_worker(tables, entry, command)
         if isinstance(entry.reply, Queued):
             ending = credential if entry.machine.level >= _WAITS_END else ""
             self._waiting[request_of(entry.envelope)] = _Wait(identity, ending)
@@ -263,6 +267,18 @@ def _check_command(
             raise Violation(ACCESS, f"{text} without permission for {name or 'everything'}")
 
 
+def _check_worker(tables: _Tables, entry: Entry, command: ClaimRun | StepRun) -> None:
+    """Check that the sender of a claim or step may use its session and all runs of its saga."""
+    identity = entry.envelope.identity
+    text = f"{identity} runs {type(command).__name__} without permission for"
+    if not command.prefix.startswith(tuple(tables.prefixes(identity, "write", "transactions"))):
+        raise Violation(ACCESS, f"{text} the transactions {command.prefix}")
+    session = entry.machine.sessions.live(command.session)
+    is_foreign = session is not None and session.identity not in ("", identity)
+    if is_foreign and "" not in tables.prefixes(identity, "admin", "sessions"):
+        raise Violation(ACCESS, f"{text} session {command.session}")
+
+
 def _spans(command: CommitKeys) -> Iterator[tuple[str, Span]]:
     """Yield the keys that any branch of a commit reads or writes, with that verb."""
     for part in command.parts():
@@ -276,6 +292,8 @@ def _names(command: AnyCommand) -> tuple[str, ...]:
     """Return the locks that a command affects; an empty name requires a right to everything."""
     if isinstance(command, AcquireLock | ReleaseLock | RefreshLock | CancelWait):
         return (command.name,)
+    if isinstance(command, ClaimRun | StepRun):
+        return (command.prefix,)
     if isinstance(command, AcquireLocks):
         return command.names
     if isinstance(command, ReleaseLocks):

@@ -37,6 +37,7 @@ from raftcoord.commands import (
     PutKey,
     PutRing,
     RetryCallbacks,
+    RunClaimed,
     SetBudget,
 )
 from raftcoord.errors import LimitReached
@@ -86,6 +87,11 @@ class BudgetModel(Model):
         self._used[entry.number] = entry.machine.budget.used
         if self._shrinks:  # the commands of a duplicate batch have their original revisions
             self.shrinking_until = max(self.shrinking_until, entry.revision)
+        # The acquire of a claim follows as a part, which needs the use before the claim.
+        if entry.events or not isinstance(entry.reply, RunClaimed):
+            self._check(entry)
+
+    def _check(self, entry: Entry) -> None:
         before, self._before = self._before, None
         if entry.last and _counts_identities(entry.machine):
             usages = _usage(entry.machine).items()

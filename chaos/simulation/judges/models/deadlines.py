@@ -29,6 +29,7 @@ PRIORITY_COMMANDS: frozenset[type] = frozenset(
         commands.CommitTransaction,
         commands.RollbackTransaction,
         commands.AcknowledgeTransaction,
+        commands.StepRun,
         commands.SimpleUnlock,
         commands.SimpleCommit,
         commands.SimpleRollback,

@@ -103,6 +103,15 @@ class LockModel(Model):
         is_over = is_over or self._sessions.is_gone(grant.acquire.holder.session)
         return None if is_over else grant
 
+    def held_by(self, holder: Holder) -> list[tuple[str, int]]:
+        """Return the name and token of each valid grant of a holder."""
+        grants = ((name, token) for name, tokens in self._grants.items() for token in tokens)
+        return [grant for grant in grants if self._owned(holder, *grant)]
+
+    def is_in_use(self, name: str) -> bool:
+        """Return whether a lock has a waiter, or permits that are not free."""
+        return bool(self._occupying(name) or self._queues.by_lock.get(name))
+
     def _holds(self, holder: Holder, name: str) -> bool:
         """Return whether the holder has a valid grant of the lock."""
         return any(self._owned(holder, name, token) for token in self._grants.get(name, ()))

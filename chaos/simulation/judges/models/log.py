@@ -1,6 +1,7 @@
 """Reference model of the log as a whole: its clock, revisions and batches.
 
-It divides each entry into commands, and passes them to the model of each subject.
+It divides each entry into commands, and passes them to the model of each subject. `RunModel`
+divides the claim or step of a run further.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from chaos.simulation.judges.models.allowances import BACKLOG_EVENTS, PRIORITY_L
 from chaos.simulation.judges.models.budget import BudgetModel
 from chaos.simulation.judges.models.deadlines import PRIORITY_COMMANDS, DeadlineModel
 from chaos.simulation.judges.models.dedup import DedupModel
+from chaos.simulation.judges.models.due_runs import DueRunModel
 from chaos.simulation.judges.models.idempotency import IdempotencyModel
 from chaos.simulation.judges.models.keys import KeyModel
 from chaos.simulation.judges.models.locks import LockModel
@@ -21,6 +23,7 @@ from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.judges.models.owners import OwnerModel
 from chaos.simulation.judges.models.partitions import PartitionModel
 from chaos.simulation.judges.models.rings import RingModel
+from chaos.simulation.judges.models.runs import RunModel
 from chaos.simulation.judges.models.sagas import SagaModel
 from chaos.simulation.judges.models.sessions import SessionModel
 from chaos.simulation.judges.models.slots import SlotModel
@@ -71,6 +74,8 @@ class Models:
         self._add(PartitionModel(sessions))
         sagas = self.sagas = self._add(SagaModel(self.budget))
         self.transactions = self._add(TransactionModel(deadlines, sessions, locks, rings, sagas))
+        self._runs = self._add(RunModel(sessions, locks, sagas, self.transactions))
+        self.due_runs = self._add(DueRunModel(sagas))
         self._add(SlotModel())
         self._add(KeyModel(deadlines, sessions, self.transactions))
         self.all += (deadlines, self.budget)  # they check the result of all the others
@@ -129,7 +134,8 @@ class Models:
                     last,
                     backlog,
                 )
-                self._read(entry)
+                for part in self._runs.parts(entry):
+                    self._read(part)
         except Violation as violation:
             raise Violation(violation.judge, f"entry {index}: {violation.text}") from violation
 

@@ -11,6 +11,7 @@ first has shrunk.
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 
 from chaos.simulation.judges.base import DECISIONS
@@ -28,6 +29,7 @@ from raftcoord.commands import (
     ForgetTransaction,
     Guard,
     NoteCallbacks,
+    ReportFailure,
     RollbackTransaction,
     SimpleAnswer,
     SimpleCommit,
@@ -51,6 +53,7 @@ class Transaction:
         prepared: key and value, for a transaction of the simple protocol.
         rolled_back: participants that have acknowledged an abort.
         awaited: participants that have not acknowledged.
+        failed_votes: participant → the failures that it has reported before its vote.
         retained: cluster time at which its retention began, or None.
         is_kept: whether it is subject to retention and not deleted yet.
         is_abandoned: whether an operator has stopped the wait for acknowledgements.
@@ -63,9 +66,15 @@ class Transaction:
     prepared: tuple[str, str] | None = None
     decision: str | None = None
     rolled_back: set[str] = field(default_factory=set)
+    failed_votes: Counter[str] = field(default_factory=Counter)
     retained: int | None = None
     is_kept: bool = True
     is_abandoned: bool = False
+
+    def count_failure(self, report: ReportFailure) -> None:
+        """Count a reported failure if it is that of a missing vote."""
+        if report.decision is None and self.votes.get(report.participant) is None:
+            self.failed_votes[report.participant] += 1
 
 
 class TransactionModel(Model):
@@ -100,6 +109,8 @@ class TransactionModel(Model):
             self._vote(self._get(accepted.id), accepted)
         elif isinstance(accepted, ForgetTransaction):
             self._get(accepted.id).is_abandoned = True
+        elif isinstance(accepted, ReportFailure):
+            self._get(accepted.id).count_failure(accepted)
         by_operator = command.id if isinstance(command, ForgetTransaction) else None
         for event in entry.events:
             if event.kind == "transaction.decided":
@@ -113,9 +124,17 @@ class TransactionModel(Model):
             self._await(self.by_id[number], set(saga.awaited))
         if command is not None:
             self._check_reply(entry)
-        for known in self.by_id.values() if self._sessions.just_ended else ():
+        if self._sessions.just_ended:
+            self._check_ended_sessions()
+
+    def _check_ended_sessions(self) -> None:
+        for known in self.by_id.values():
             if known.decision is None and known.begin.session in self._sessions.just_ended:
                 raise Violation(DECISIONS, f"transaction {known.id} is open; its session is gone")
+
+    def id_of(self, key: str) -> int:
+        """Return the id of the last transaction with this key, or 0."""
+        return self._by_key[key].id if key in self._by_key else 0
 
     def _get(self, number: int) -> Transaction:
         if number not in self.by_id:
@@ -233,6 +252,8 @@ class TransactionModel(Model):
                 for note in (command.notes if isinstance(command, NoteCallbacks) else ())
                 if note.id == known.id and note.voting
             )
+            if isinstance(command, ReportFailure) and command.id == known.id:
+                exhausted = 0 < attempts <= known.failed_votes[command.participant]
             return None if exhausted else "every missing vote has an attempt left"
         if reason == "rollback":
             if isinstance(command, RollbackTransaction) and command.id == known.id:

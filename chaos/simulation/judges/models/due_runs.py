@@ -1,0 +1,211 @@
+"""Reference model of when an unlocked run is due for a worker, at the latest.
+
+A run is due at once, except:
+
+- for half a second after a begin that was not for workers;
+- during the backoff after a failure of its next function;
+- for 1, 2, 4, … seconds after each release in a row by a holder that has achieved nothing;
+- for up to three leases, once two holders in a row have died in it;
+- for a further 15 seconds, for a worker that lacks its next function.
+
+An operator's retry ends all but the last. Nodes may hand a run out earlier, because they forget
+deaths and releases with a snapshot or a restart.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from chaos.simulation.judges.models.model import Entry, Model
+from chaos.simulation.judges.models.sagas import Saga, SagaModel
+from chaos.workloads.runs import has_function, is_hook
+from raftcoord.commands import ReportFailure, RetryCallbacks, TransactionAnswer
+
+LEFT_TO_CALLER = 0.5
+UNKNOWN_STEP = 15.0
+FIRST_BACKOFF = 1.0
+LONGEST_BACKOFF = 300.0
+"""Seconds."""
+DELAYED_DEATHS = 2
+REST_LEASES = 3
+
+
+class Waiting(NamedTuple):
+    """The state of an unfinished and unlocked run.
+
+    Attributes:
+        revision: the one at which this state began.
+        delays: each of its next functions → seconds after that revision by which it is due.
+        has_silent_failure: a failure was reported since the run's last release. It has no event.
+    """
+
+    revision: int
+    decision: str | None
+    delays: dict[str, float]
+    has_silent_failure: bool
+
+    def delay_for(self, steps: frozenset[str] | None) -> float:
+        """Return the seconds by which it is due for workers with these functions; None for all."""
+        return min(
+            delay
+            if steps is None or name in steps or not has_function(name, self.decision)
+            else delay + UNKNOWN_STEP
+            for name, delay in self.delays.items()
+        )
+
+
+@dataclass
+class _Run:
+    """What has happened to an unfinished run.
+
+    Attributes:
+        rest: seconds for which no function is due.
+        lease: seconds of its holder's lease; None while it is unlocked.
+        failures: participant → failures of its current function.
+        backing_off: the participants that have failed since the last retry.
+        idle_holders: holders since its last progress, including the current one.
+    """
+
+    saga: Saga
+    rest: float
+    lease: float | None = None
+    failures: Counter[str] = field(default_factory=Counter)
+    backing_off: set[str] = field(default_factory=set)
+    has_silent_failure: bool = False
+    idle_holders: int = 0
+    deaths: int = 0
+
+    def advance(self, saga: Saga) -> None:
+        """Adopt a new vote, decision or acknowledgement."""
+        before, self.saga = self.saga, saga
+        if (saga.votes, saga.decision, saga.acked) == (before.votes, before.decision, before.acked):
+            return
+        if saga.decision != before.decision:
+            self.failures.clear()
+            self.backing_off.clear()
+        if saga.votes != before.votes or saga.decision == before.decision:  # a function has ended
+            self.deaths = 0
+        if self.deaths < DELAYED_DEATHS:
+            self.rest = 0.0
+        self.idle_holders = 0
+
+    def fail(self, name: str, decision: str | None) -> None:
+        """Count a reported failure, unless it is about a function that has ended."""
+        saga = self.saga
+        if decision == saga.decision and name not in (saga.acked if decision else saga.votes):
+            self.failures[name] += 1
+            self.backing_off.add(name)
+            self.has_silent_failure = True
+            self.idle_holders = min(self.idle_holders, 1)
+
+    def retry(self) -> None:
+        """Make all functions due."""
+        self.backing_off.clear()
+        self.rest = 0.0
+        self.idle_holders = 0
+
+    def lock(self, lease: float) -> None:
+        """Record a grant."""
+        self.lease = lease
+        self.idle_holders += 1
+
+    def unlock(self, reason: str) -> None:
+        """Record the end of a grant."""
+        lease, self.lease = self.lease or 0.0, None
+        self.rest = 0.0
+        self.has_silent_failure = False
+        if reason == "released":
+            self.rest = _doubled(FIRST_BACKOFF, self.idle_holders, LONGEST_BACKOFF)
+            return
+        self.idle_holders = 0
+        if reason != "cancelled":
+            self.deaths += 1
+            self.rest = REST_LEASES * lease if self.deaths >= DELAYED_DEATHS else 0.0
+
+    def waiting(self, revision: int) -> Waiting | None:
+        """Return its state, or None if it is locked or finished."""
+        if self.lease is not None or self.saga.finished:
+            return None
+        options = self.saga.options
+        first = options.retry_interval / 1000 or FIRST_BACKOFF
+        longest = options.max_retry_interval / 1000 or max(first, LONGEST_BACKOFF)
+        delays = dict.fromkeys(_next_functions(self.saga), self.rest)
+        for name in self.backing_off.intersection(delays):
+            delays[name] = max(self.rest, _doubled(first, self.failures[name], longest))
+        return Waiting(revision, self.saga.decision, delays, self.has_silent_failure)
+
+
+class DueRunModel(Model):
+    """The history of each saga without callbacks whose key makes it a run.
+
+    Attributes:
+        by_prefix: the start of a saga's keys → the ids of its runs.
+    """
+
+    def __init__(self, sagas: SagaModel) -> None:
+        self.by_prefix: dict[str, list[int]] = {}
+        self._sagas = sagas
+        self._runs: dict[int, _Run] = {}
+        self._by_lock: dict[str, int] = {}
+        self._history: dict[int, list[tuple[int, Waiting | None]]] = {}
+
+    def at(self, number: int, revision: int) -> Waiting | None:
+        """Return a run's state at a revision; None if it is not begun, locked or finished."""
+        states = self._history[number]
+        later = bisect_right(states, revision, key=lambda state: state[0])
+        return states[later - 1][1] if later else None
+
+    def read(self, entry: Entry) -> None:
+        changed = []
+        for kind, name, data in entry.events if self._runs else ():
+            if kind == "lock.granted" and name in self._by_lock:
+                changed.append(number := self._by_lock[name])
+                self._runs[number].lock(data.reply.expires_in / 1000)
+            elif kind == "lock.released" and name in self._by_lock:
+                changed.append(number := self._by_lock[name])
+                self._runs[number].unlock(data.reason)
+        for number, saga in self._sagas.changed.items():
+            if number in self._runs or self._begin(number, saga):
+                self._runs[number].advance(saga)
+                changed.append(number)
+        command, reply = entry.command, entry.reply
+        if isinstance(reply, TransactionAnswer) and (run := self._runs.get(reply.id)):
+            if isinstance(command, ReportFailure):
+                run.fail(command.participant, command.decision)
+                changed.append(reply.id)
+            elif isinstance(command, RetryCallbacks):
+                run.retry()
+                changed.append(reply.id)
+        for number in changed:
+            waiting = self._runs[number].waiting(entry.revision)
+            self._history[number].append((entry.revision, waiting))
+
+    def _begin(self, number: int, saga: Saga) -> bool:
+        """Track a new transaction if it is a run, and return whether it is."""
+        begin = saga.begin
+        start, marker, rest = (begin.key or "").partition("steps/")
+        if not marker or "/" not in rest or begin.ask != "in_order" or begin.callbacks:
+            return False
+        prefix = f"{start}{marker}{rest.partition('/')[0]}/"
+        self.by_prefix.setdefault(prefix, []).append(number)
+        self._by_lock[f"{prefix}{number}"] = number
+        self._runs[number] = _Run(saga, rest=0.0 if begin.for_workers else LEFT_TO_CALLER)
+        self._history[number] = []
+        return True
+
+
+def _next_functions(saga: Saga) -> list[str]:
+    """Return the participants of an unfinished run of which any one may be called next."""
+    if saga.decision is None:
+        return [name for name in saga.remaining if not is_hook(name)][:1] or saga.remaining[:1]
+    hooks = [name for name in saga.awaited if is_hook(name) and has_function(name, saga.decision)]
+    others = [name for name in saga.awaited if name not in hooks]
+    return (others[-1:] if saga.options.undo == "in_order" else others) or hooks
+
+
+def _doubled(first: float, times: int, longest: float) -> float:
+    """Return the last of so many intervals that double; 0 for none."""
+    return min(first * 2.0 ** min(times - 1, 32), longest) if times else 0.0
