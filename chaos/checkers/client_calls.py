@@ -61,6 +61,7 @@ CONTRACTS = {
     "roll back": Contract((), is_cleanup=True),
     "acknowledge": Contract(is_cleanup=True),
     "run saga": Contract(requests=inf),
+    "roll back saga": Contract(("TransactionDecided", *OUTAGE), requests=2, is_cleanup=True),
 }
 
 

@@ -7,8 +7,9 @@ after its retries, failovers, renewals and clean-ups.
 - `run`: the phases of a run; start reading here.
 - `user`: a process with one client.
 - `program`: the base class, which judges each call's exception and duration.
-- `locks`, `keys`, `rings`, `partitions`, `transactions`: the programs, each with its checks.
+- `locks`, `keys`, `rings`, `partitions`, `transactions`, `sagas`: the programs and their checks.
 - `holdings`: the judge of the programs' grants and waits.
+- `executions`: the judge of the sagas' functions and locks.
 - `committed`: the cluster's committed state, with which the judges compare.
 - `reach`: since when a client has been able to reach a working majority.
 """

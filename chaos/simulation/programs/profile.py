@@ -6,6 +6,7 @@ from random import Random
 
 from chaos.simulation.profiles import CLIENT, PROFILES, Profile, replace
 
+_SAGA = ("saga", "saga-starter", "saga-worker")
 _GROUPS: tuple[tuple[str, ...], ...] = (
     ("lock",),
     ("lock", "lock"),
@@ -20,11 +21,13 @@ _GROUPS: tuple[tuple[str, ...], ...] = (
     ("counter", "key-watch"),
     ("lock", "watch"),
     ("transaction",),
-    ("saga", "saga-worker"),
+    _SAGA,
 )
 """Programs that need each other. A client runs a few groups at once."""
 PARTITION_SHARE = 0.15
 """Share of the seeds in which workers with partitions replace one group."""
+SAGA_SHARE = 0.15
+"""Share of the seeds without a saga in which one replaces another group."""
 _OF_CLIENTS = (
     *("silence_client", "refuse_client", "slow_client", "pause_client", "long_outage"),
     "force_release_unread",
@@ -42,6 +45,8 @@ def client_profile(seed: int) -> Profile:
     groups = rng.sample(_GROUPS, rng.randint(2, 4))
     if Random(f"{seed}/workers").random() < PARTITION_SHARE:
         groups[-1] = ("partition-worker",)
+    if Random(f"{seed}/saga").random() < SAGA_SHARE and _SAGA not in groups:
+        groups[0] = _SAGA
     if rng.random() < 0.4:  # a majority always works, so the clients must lose nothing
         faults, pause = ["fail_node", *rng.choice(([], ["stale_standbys"]))], 2.0
     else:

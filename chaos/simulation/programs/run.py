@@ -12,7 +12,7 @@ from chaos.checkers.client_calls import PROMPT
 from chaos.simulation.cluster.recovery import heal_world, settle
 from chaos.simulation.judges.base import CLIENT_LEFTOVERS
 from chaos.simulation.observer import Observer
-from chaos.simulation.programs import keys, locks, partitions, rings, transactions
+from chaos.simulation.programs import keys, locks, partitions, rings, sagas, transactions
 from chaos.simulation.programs.program import Program
 from chaos.simulation.programs.user import Scene, User
 from chaos.simulation.violation import Violation
@@ -31,7 +31,7 @@ PROGRAMS: dict[str, type[Program]] = {
         *(locks.OneLock, locks.SeveralLocks, locks.Semaphore, locks.Keeper, locks.Candidate),
         *(keys.Counter, keys.Registration, keys.Mirror, keys.KeyWatcher, keys.LockWatcher),
         *(rings.Member, partitions.PartitionWorker),
-        *(transactions.Coordinator, transactions.Shop, transactions.SagaWorker),
+        *(transactions.Coordinator, sagas.Shop, sagas.Starter, sagas.SagaWorker),
     )
 }
 SETTLING = 90.0
@@ -50,7 +50,7 @@ class ProgramRun(Observer):
     @property
     def observers(self) -> tuple[Observer, ...]:
         """The observers that the world must notify, in this order."""
-        return self._scene.committed, self._scene.reach, self
+        return self._scene.committed, self._scene.executions, self._scene.reach, self
 
     def play(self, world: World, nemesis: Nemesis, until: float | None) -> None:
         """Run the programs during the faults and after them. Raises the first violation.
@@ -85,6 +85,7 @@ class ProgramRun(Observer):
             program.check_duration()
             program.check()
         self._scene.holdings.check()
+        self._scene.executions.check()
 
     def _finish(self, world: World) -> None:
         """End the programs, check what they leave, and close the clients."""

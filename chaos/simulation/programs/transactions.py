@@ -1,17 +1,11 @@
-"""Programs that commit transactions, and that begin and recover sagas."""
+"""Programs that commit transactions."""
 
 from __future__ import annotations
 
-from itertools import count
-from typing import TYPE_CHECKING
-
 from chaos.simulation.judges.base import CLIENT_CALLS
 from chaos.simulation.programs.program import Program
-from raftcoord.client import AsyncTransaction, Message, Saga, StepRefused
+from raftcoord.client import AsyncTransaction
 from raftcoord.errors import TransactionDecided
-
-if TYPE_CHECKING:
-    from chaos.simulation.programs.user import User
 
 PARTICIPANTS = ("orders", "stock")
 LONGEST_STEP = 4.0
@@ -65,71 +59,3 @@ class Coordinator(Program):
             self.fail(
                 CLIENT_CALLS, f"is told {decision} for transaction {number}, which has {decided}"
             )
-
-
-class SagaProgram(Program):
-    """A program with a saga of two steps, which record their effects for all programs."""
-
-    def __init__(self, user: User, number: int) -> None:
-        super().__init__(user, number)
-        self.saga = Saga("order", ttl=self.ttl, retry_interval=0.5, max_retry_interval=2)
-        for name in PARTICIPANTS:
-            self.saga.step(self._do, name=name).undo(self._undo)
-
-    async def _do(self, message: Message) -> None:
-        await self.work(LONGEST_STEP)
-        if (chance := self.rng.random()) < 0.1:
-            raise StepRefused if chance < 0.05 else ConnectionError
-        self.scene.effects.add((message.transaction, message.participant, "done"))
-
-    async def _undo(self, message: Message) -> None:
-        await self.work(LONGEST_STEP)
-        self.scene.effects.add((message.transaction, message.participant, "undone"))
-
-
-class Shop(SagaProgram):
-    """A service that runs a saga for each order."""
-
-    kind = "saga"
-    pause = 3.0
-
-    def __init__(self, user: User, number: int) -> None:
-        super().__init__(user, number)
-        self._orders = count(1)
-
-    async def step(self) -> None:
-        async with self.calls():
-            self.begin("run saga")
-            order = await self.saga.run(self.client, key=f"{self.name}/{next(self._orders)}")
-            if order.decision != self.committed.decisions[order.id]:
-                self.fail(CLIENT_CALLS, f"is told {order.decision} for saga {order.id}")
-
-
-class SagaWorker(SagaProgram):
-    """A worker that finishes the sagas that the shops have left."""
-
-    kind = "saga-worker"
-    outlasts_others = True
-
-    async def step(self) -> None:
-        async with self.calls():
-            self.begin("run")
-            await self.saga.work(self.client)
-            self.fail(CLIENT_CALLS, "returns from Saga.work")
-
-    def check(self) -> None:
-        effects, decisions = self.scene.effects, self.committed.decisions
-        for number, name, effect in effects:
-            if effect == "undone" and decisions[number] != "abort":
-                self.fail(CLIENT_CALLS, f"finds {name} of saga {number} undone without an abort")
-
-    def unsettled(self) -> str | None:
-        if self.committed.unfinished:
-            return f"has not finished {min(self.committed.unfinished)}"
-        effects = self.scene.effects
-        for number, name, _ in sorted(effects):
-            is_committed = self.committed.decisions[number] == "commit"
-            for each in PARTICIPANTS if is_committed else (name,):
-                if (number, each, "done" if is_committed else "undone") not in effects:
-                    return f"has left the step {each} of saga {number} without its effect or undo"
-        return None

@@ -10,6 +10,7 @@ from chaos.checkers.client_calls import PLAIN_PROMPT, PROMPT
 from chaos.simulation.clients.library import VirtualClient
 from chaos.simulation.cluster.members import HTTP_PORT
 from chaos.simulation.programs.committed import Committed
+from chaos.simulation.programs.executions import Executions
 from chaos.simulation.programs.holdings import Holdings
 from chaos.simulation.programs.reach import Reach
 
@@ -37,16 +38,19 @@ class Scene:
         tasks: partition → its running tasks.
         last_tasks: partition → the task that has started last.
         effects: the saga, the step, and `done` or `undone`, for each call of a step that has ended.
+        hooked: the sagas whose hook has ended.
         is_finishing: whether the faults are over.
     """
 
     def __init__(self, clients: list[str]) -> None:
         self.committed, self.reach = Committed(), Reach(clients)
         self.holdings = Holdings(self.committed)
+        self.executions = Executions()
         self.members: dict[str, dict[str, AsyncMember]] = defaultdict(dict)
         self.tasks: dict[int | str, list[Task]] = defaultdict(list)
         self.last_tasks: dict[int | str, Task] = {}
         self.effects: set[tuple[int, str, str]] = set()
+        self.hooked: set[int] = set()
         self.is_finishing = False
 
 
