@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterator
+from typing import Any
 
 from chaos.checkers.common.order import Observation, check_increasing
 from chaos.checkers.common.responses import may_have_held
@@ -31,17 +32,21 @@ COUNTERS = {
         "simple.lock": "token",
         "keyed.acquire": "token",
         "rights.acquire": "token",
+        "run.claim": "run.token",
+        "run.step": "next.token",
     },
     "transaction id": {
         "transaction.begin": "id",
         "simple.prepare": "transaction",
         "saga.begin": "id",
+        "run.begin": "id",
         "keyed.begin": "id",
         "rights.transact": "id",
     },
     "session id": {"session.open": "id", "keyed.open": "id"},
 }
-"""Counter → operation kind that increments it → response field with the number or numbers."""
+"""Counter → operation kind that increments it → response field with the number or numbers.
+A dot selects a field of a field."""
 
 
 def check(history: History) -> Iterator[Violation]:
@@ -60,7 +65,9 @@ def _gaps(history: History) -> Iterator[Violation]:
         created: dict[int, Operation] = {}
         unacked: list[Operation] = []
         for item in history.of(*kinds):
-            value = item.answer.get(kinds[item.kind])
+            value: Any = item.answer
+            for field in kinds[item.kind].split("."):
+                value = (value or {}).get(field)
             for number in value.values() if isinstance(value, dict) else (value,):
                 if item.ok and isinstance(number, int):
                     created.setdefault(number, item)

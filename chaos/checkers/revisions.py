@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from chaos.checkers.common.order import Observation, check_increasing
-from chaos.checkers.common.responses import READS, STALE_READS
+from chaos.checkers.common.responses import READS, STALE_READS, is_empty_wait
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import History, Operation
 from raftcoord.errors import ERRORS
@@ -53,7 +53,7 @@ def check(history: History) -> Iterator[Violation]:
 
 def _evaluated(item: Operation) -> bool:
     """Return whether the response depends on the state, unlike HTTP or availability errors."""
-    if item.revision is None:
+    if item.revision is None or is_empty_wait(item):
         return False
     error = ERRORS.get(item.slug or "")
     return item.ok or (error is not None and error.blame == "state")

@@ -14,6 +14,7 @@ MIXED = "mixed"
 CLIENT = "client"
 """Name of the profile that runs `programs`. Each seed draws some of them, and its faults."""
 SAGAS = "chaos.workloads.sagas:Sagas"
+RUNS = "chaos.workloads.runs:Runs"
 PARTITIONS = "partitions"
 """Name of the workload for rings with partitions, and of its profile."""
 SLOWEST_SYNC = 0.001
@@ -98,6 +99,13 @@ PROFILES = {
         old=(1, 3, 4),
     ),
     "sagas": Profile("sagas", workloads=(SAGAS,), sizes={"tracked": 200_000, "results": 60}),
+    "runs": Profile(
+        "runs",
+        http_every=3,
+        workloads=(RUNS,),
+        extra_faults={"low_budget": 8},
+        sizes={"results": 60},
+    ),
     "budget": Profile(
         "budget",
         workloads=("locks", "sessions", "sharing", "elections", "rings", "simple", "keyed", SAGAS),
@@ -140,7 +148,8 @@ PROFILES = {
         way="stream",
         programs=(
             *("lock", "locks", "semaphore", "election", "member", "ephemeral", "counter"),
-            *("mirror", "key-watch", "watch", "transaction", "saga", "saga-worker"),
+            *("mirror", "key-watch", "watch", "transaction", "saga", "saga-starter"),
+            "saga-worker",
         ),
         # The programs expect no overload, and no transaction that is forgotten during a fault.
         sizes={**_FULL_QUEUES, "retention": 3_600_000},

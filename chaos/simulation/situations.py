@@ -13,11 +13,13 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
 from chaos.simulation.observer import AppliedEntry, Observer, World
+from raftcoord.commands import RunStepped, StepRun
+from raftcoord.errors import TransactionDecided
 from raftcoord.machine.locks.locks import holder_of
 
 if TYPE_CHECKING:
     from chaos.history import Result
-    from raftcoord.machine.machine import Machine
+    from raftcoord.machine.machine import Applied, Machine
 
 STALL = 1.0
 """Seconds between an entry's append and its commit from which the cluster has stalled."""
@@ -54,12 +56,18 @@ class Situation(StrEnum):
     WAITER_AT_SHUTDOWN = "waiter at a shutdown"
     GRANT_AFTER_EXPIRY = "grant after an expiry"
     GRANT_DURING_STALL = "grant during a stall"
+    # The runs of a saga.
+    CLAIM_BY_STEP = "claim by a last step"
+    CLAIM_CANCELLED = "cancelled claim"
+    STEP_AFTER_DECISION = "step after a decision"
+    STEP_WITHOUT_LOCK = "step without the lock"
     # The Python client.
     STANDBY_USED = "request on a standby"
     STALE_STANDBY = "failover to a stale standby"
+    WORKER_CONTINUES = "worker's claim by a last step"
 
 
-OF_PROGRAMS = (Situation.STANDBY_USED, Situation.STALE_STANDBY)
+OF_PROGRAMS = (Situation.STANDBY_USED, Situation.STALE_STANDBY, Situation.WORKER_CONTINUES)
 """The situations that only `--profile client` must reach. It need not reach the others."""
 
 
@@ -137,14 +145,31 @@ class Situations(Observer):
         if entry.result.envelope is not None and entry.result.envelope.seq:
             self._note(Situation.DUPLICATE, entry.payload in self._payloads)
             self._payloads.add(entry.payload)
+        for single in entry.result.each():
+            self._note_step(single, entry.machine)
         expired = set()
         for event in entry.result.events:
             if event.kind == "lock.released" and event.data.reason == "expired":
                 expired.add(event.key)
+            elif event.kind == "lock.released" and event.data.reason == "cancelled":
+                self._note(Situation.CLAIM_CANCELLED, "steps/" in event.key)
             elif event.kind == "lock.granted":
                 waited = entry.time - self._appended_at.get((index, entry.term), entry.time)
                 self._note(Situation.GRANT_DURING_STALL, waited >= STALL)
                 self._note(Situation.GRANT_AFTER_EXPIRY, event.key in expired)
+
+    def _note_step(self, applied: Applied, machine: Machine) -> None:
+        command, reply = applied.envelope and applied.envelope.command, applied.reply
+        if not isinstance(command, StepRun):
+            return
+        is_granted = any(event.kind == "lock.granted" for event in applied.events)
+        of_programs = self._world.profile.programs
+        self._note(
+            Situation.WORKER_CONTINUES if of_programs else Situation.CLAIM_BY_STEP, is_granted
+        )
+        self._note(Situation.STEP_AFTER_DECISION, isinstance(reply, TransactionDecided))
+        is_gone = machine.sessions.live(command.session) is None
+        self._note(Situation.STEP_WITHOUT_LOCK, is_gone and isinstance(reply, RunStepped))
 
     def restored(self, time: float, member: str, machine: Machine) -> None:
         gateway = self._world.hosts[member].gateway

@@ -16,6 +16,7 @@ from chaos.simulation.profiles import (
     MIXED,
     PARTITIONS,
     PROFILES,
+    RUNS,
     SAGAS,
     Beginning,
     ClientMode,
@@ -24,6 +25,7 @@ from chaos.simulation.profiles import (
 )
 from chaos.simulation.settings import with_drawn_settings
 from chaos.workloads import WORKLOADS
+from raftcoord.commands import RUN_CLAIMS
 
 SECONDS = 8.0
 LOAD = 20.0
@@ -53,6 +55,7 @@ class Theme(Struct, frozen=True):
         faults: every run has two of these.
         starts: the cluster begins in one of these ways.
         partitions: share of the runs with room for another workload that add `partitions`.
+        runs: the same for `RUNS`.
     """
 
     base: str
@@ -61,6 +64,7 @@ class Theme(Struct, frozen=True):
     faults: tuple[str, ...] = ()
     starts: tuple[Beginning, ...] = ("init", "init", "init", "init", "auto", "restore")
     partitions: float = 0.0
+    runs: float = 0.2
 
 
 _RIGHTS, _TEAMS = "chaos.workloads.rights:Rights", "chaos.workloads.teams:Teams"
@@ -75,13 +79,13 @@ THEMES = (
     Theme("five", 1, partitions=0.25),
     Theme("five", 1, faults=("add_member", *_REMOVALS)),
     Theme("five", 1, faults=("add_member", "changes_at_once", "changes_at_first")),
-    Theme("upgrade", 2, ("chaos.workloads.upgrades:Upgrades",), partitions=0.4),
-    Theme("upgrade", 1, (SAGAS, "keyed", "keys")),
+    Theme("upgrade", 2, ("chaos.workloads.upgrades:Upgrades",), partitions=0.4, runs=0.5),
+    Theme("upgrade", 1, (SAGAS, "keyed", "keys"), runs=0.7),
     Theme("keys", 2),
-    Theme("sagas", 1),
-    Theme("budget", 1, partitions=0.5),
-    Theme("shares", 1, (_RIGHTS,), partitions=0.5),
-    Theme("access", 1, (_RIGHTS, _TEAMS)),
+    Theme("sagas", 1, runs=0.7),
+    Theme("budget", 1, partitions=0.5, runs=0.7),
+    Theme("shares", 1, (_RIGHTS,), partitions=0.5, runs=0.7),
+    Theme("access", 1, (_RIGHTS, _TEAMS), runs=0.7),
 )
 
 
@@ -93,6 +97,11 @@ def swarm_profile(seed: int) -> Profile:
     workloads, faults, sizes = _workloads(rng, theme), _faults(rng, theme), _sizes(rng)
     if len(workloads) < MAX_WORKLOADS and Random(f"{seed}/partitions").random() < theme.partitions:
         workloads += (PARTITIONS,)
+    old, runs_rng = base.old, Random(f"{seed}/runs")
+    if len(workloads) < MAX_WORKLOADS and runs_rng.random() < theme.runs:
+        workloads += (RUNS,)
+        if old and runs_rng.random() < 0.5:  # the upgrade that brings nothing but claims
+            old = (RUN_CLAIMS - 1,)
     ways: tuple[ClientMode, ...] = ("http", "stream", *(() if base.auth else ("direct",) * 6))
     pause = rng.choice((0.3, 0.5, 1.0))
     if rng.random() < 0.4:  # this fault harms no node, so it can come on top of the others
@@ -106,6 +115,7 @@ def swarm_profile(seed: int) -> Profile:
         pause=pause,
         sync=SLOW_SYNC if rng.random() < 0.2 else base.sync,
         workloads=workloads,
+        old=old,
         way=rng.choice(ways),
         faults=faults,
         extra_faults={},

@@ -76,6 +76,12 @@ NATIVE = "native/"
 """Part of every name that the client library uses. Its requests are not in the history."""
 
 
+def is_empty_wait(operation: Operation) -> bool:
+    """Return whether a claim has found no due run. A node tells that from its own state."""
+    is_for_any_run = operation.kind == "run.claim" and "id" not in operation.arguments
+    return is_for_any_run and operation.ok and operation.answer["run"] is None
+
+
 def session_of(operation: Operation) -> int | None:
     """Return the session that an operation opened or refers to."""
     if operation.kind == "session.open":

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from chaos.checkers.common.cache import per_history
 from chaos.checkers.common.clocks import clocks_of
 from chaos.checkers.common.lifetimes import Lifetime, lost
-from chaos.checkers.common.responses import session_of
+from chaos.checkers.common.responses import is_empty_wait, session_of
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import FOREVER, History, Operation
 
@@ -48,6 +48,8 @@ def session_lifetimes(history: History) -> dict[int, Lifetime]:
 
 
 def _record_session_use(lifetime: Lifetime, item: Operation, length: float) -> None:
+    if item.kind == "run.step" or is_empty_wait(item):
+        return  # a step counts even if its session has ended
     if item.ok:
         lifetime.alive.append(item)
     elif item.slug in ("unknown-session", "session-gone"):

@@ -78,6 +78,7 @@ class SimAgent(Caller):
     ) -> None:
         super().__init__(name, ports, random)
         self.stopping = False
+        self.is_operator = credential is not None
         self._loop = loop
         self._ports = ports
         self._put = write

@@ -21,6 +21,7 @@ from chaos.simulation.judges.service.levels import FeatureLevels
 from chaos.simulation.judges.service.liveness import Liveness
 from chaos.simulation.judges.service.peer_identity import PeerIdentity
 from chaos.simulation.judges.service.retention import Retention
+from chaos.simulation.judges.service.runs import ClaimedRuns, WaitingClaims
 from chaos.simulation.judges.service.sagas import SagaRequests
 from chaos.simulation.observer import Observer
 
@@ -34,8 +35,10 @@ def all_judges() -> tuple[Observer, ...]:
     expiry = Expiry(models.deadlines, liveness)
     callbacks = Callbacks(models.transactions)
     sagas = SagaRequests(models.sagas, models.budget, liveness)
+    claimed_runs = ClaimedRuns(models.sagas)
     order = Order()
     models.readers += (order.read, callbacks.read, expiry.read, durability.read, sagas.read)
+    models.readers.append(claimed_runs.read)
     return (
         Leaders(),
         logs,
@@ -53,6 +56,8 @@ def all_judges() -> tuple[Observer, ...]:
         PeerIdentity(),
         callbacks,
         sagas,
+        claimed_runs,
+        WaitingClaims(models.due_runs),
         FullDisks(),
         Retention(),
         FeatureLevels(),

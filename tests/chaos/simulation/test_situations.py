@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from chaos.simulation.profiles import CLIENT, PROFILES, replace
+from chaos.simulation.profiles import CLIENT, PROFILES, RUNS, replace
 from chaos.simulation.runner.campaign import Job, Run, Summary
 from chaos.simulation.simulate import simulate
 from chaos.simulation.situations import OF_PROGRAMS, Situation
@@ -24,6 +24,8 @@ CAUSES: dict[Situation, dict[str, Any]] = {
     Situation.START_REJECTED: {"sizes": {"starts": 1, "start_bytes": 1}},
     Situation.WAITER_ACROSS_SNAPSHOT: {"faults": {"snapshot_for_entries": 1}},
     Situation.SNAPSHOT_KEEPS_ENTRIES: {"faults": {"snapshot_of_held_entries": 1}},
+    Situation.CLAIM_BY_STEP: {"workloads": (RUNS,)},
+    Situation.CLAIM_CANCELLED: {"workloads": (RUNS,), "sync": (0.005, 0.05)},
     Situation.BACKUP: {"faults": {"back_up": 1}},
     Situation.WATCH_TOO_OLD: {"workloads": ("watching",), "sizes": {"feed": 8}},
     Situation.RESTART_FROM_SNAPSHOT: {"faults": {"restart_from_snapshots": 1}, "pause": 1.0},
@@ -50,11 +52,17 @@ def test_cause_leads_to_its_situation(situation: Situation) -> None:
     assert not summary.bad
 
 
-@pytest.mark.parametrize(
-    ("situation", "fault"), list(zip(OF_PROGRAMS, ("kill_leader", "stale_standbys"), strict=True))
-)
-def test_programs_use_their_standbys(situation: Situation, fault: str) -> None:
-    profile = replace(PROFILES[CLIENT], seconds=15.0, programs=("keeper",), faults={fault: 1})
+CAUSES_IN_PROGRAMS = {
+    Situation.STANDBY_USED: (("keeper",), "kill_leader"),
+    Situation.STALE_STANDBY: (("keeper",), "stale_standbys"),
+    Situation.WORKER_CONTINUES: (("saga-starter",) * 3 + ("saga-worker",), "kill_leader"),
+}
+
+
+@pytest.mark.parametrize("situation", OF_PROGRAMS)
+def test_programs_reach_their_situation(situation: Situation) -> None:
+    programs, fault = CAUSES_IN_PROGRAMS[situation]
+    profile = replace(PROFILES[CLIENT], seconds=15.0, programs=programs, faults={fault: 1})
     summary = Summary()
     for seed in range(1, 4):
         summary.add(Run(Job(seed, profile), simulate(seed, profile, until=profile.seconds)))

@@ -86,8 +86,8 @@ def begin_of(requests: list[Operation]) -> Operation | None:
 def transactions(history: History) -> Objects[Transaction]:
     """Yield each transaction."""
     unrecorded: set[Vote] = set()
-    for item in history.of("transaction.begin", "saga.begin"):
-        if item.kind == "saga.begin":  # the leader requests the votes; the judges check those
+    for item in history.of("transaction.begin", "saga.begin", "run.begin"):
+        if item.kind != "transaction.begin":  # the judges check the votes of services and workers
             unrecorded.update(product(item.arguments["participants"], ("commit", "abort")))
         elif item.outcome == "unknown":
             unrecorded.update(item.arguments.get("votes", {}).items())

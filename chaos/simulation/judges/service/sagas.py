@@ -28,6 +28,7 @@ from chaos.simulation.judges.models.sagas import Saga, SagaModel
 from chaos.simulation.judges.safety.cluster_time import RATE_ERROR
 from chaos.simulation.judges.service.liveness import Liveness
 from chaos.simulation.violation import Violation
+from chaos.workloads.runs import is_hook
 from chaos.workloads.sagas import SERVICE_URL
 from raftcoord.commands import (
     DROPPED_RESULT,
@@ -200,6 +201,8 @@ class SagaRequests(Judge):
         left = together - sum(map(len, saga.results.values()))
         room = 0 if name in saga.over_budget else min(one, left)
         kept = saga.results.get(name)
+        if is_hook(name) and (saga.votes[name], kept) == ("commit", None):
+            return True  # `RunModel` checks which claims and steps include that vote
         return name in saga.begin.votes or any(
             len(result or b"") > room if kept == DROPPED_RESULT else result == kept
             for vote, result in self._given[number, name]
@@ -210,7 +213,7 @@ class SagaRequests(Judge):
 
     def invoked(self, time: float, line: Invoke) -> None:
         arguments = line.arguments
-        if line.kind == "transaction.vote":
+        if line.kind == "transaction.vote" or (line.kind == "run.step" and "vote" in arguments):
             key = (arguments["id"], arguments["participant"])
             result = json.encode(arguments["result"]) if "result" in arguments else None
             self._given[key].add((arguments["vote"], result))
