@@ -36,8 +36,8 @@ def has_function(name: str, decision: str | None) -> bool:
 class Runs(Workload):
     """A process that begins runs and executes them, and that often fails at either.
 
-    It sends each request to a random node. With access control, it is a team with a rule for one of
-    the two sagas, which it sometimes loses.
+    The workers of one saga use random nodes, and those of the other all use the same node. With
+    access control, the process is a team whose rules change, and mostly cover only the first saga.
     """
 
     name = "runs"
@@ -55,7 +55,7 @@ class Runs(Workload):
         agent, draw = self.agent, self.agent.random.random()
         if agent.is_operator and (self._credential is None or agent.chance(0.1)):
             await self._join_team()
-        prefix = OTHER_PREFIX if agent.chance(0.1) else PREFIX
+        prefix = OTHER_PREFIX if agent.chance(0.25) else PREFIX
         if draw < 0.3:
             await self._begin("run.begin", prefix)
         elif draw < 0.4:  # as `Saga.run` does, unless it dies between the two requests
@@ -124,6 +124,8 @@ class Runs(Workload):
         if not await self._has_session():
             return
         holder = {"prefix": prefix, "session": self._session, "owner": agent.unique("holder")}
+        if prefix == OTHER_PREFIX:  # no other node may make up for a run that this one misses
+            holder["node"] = agent.nodes[1 % len(agent.nodes)]
         run = await self._claim(holder, **choice)
         for _ in range(MAX_REQUESTS):
             if run is None:

@@ -86,7 +86,7 @@ class Starter(SagaProgram):
     """A service that leaves its orders to the workers, and withdraws some."""
 
     kind = "saga-starter"
-    pause = 4.0
+    pause = 5.0
 
     async def step(self) -> None:
         async with self.calls():
