@@ -26,7 +26,7 @@ _GROUPS: tuple[tuple[str, ...], ...] = (
 """Programs that need each other. A client runs a few groups at once."""
 PARTITION_SHARE = 0.15
 """Share of the seeds in which workers with partitions replace one group."""
-SAGA_SHARE = 0.15
+SAGA_SHARE = 0.08
 """Share of the seeds without a saga in which one replaces another group."""
 _OF_CLIENTS = (
     *("silence_client", "refuse_client", "slow_client", "pause_client", "long_outage"),
