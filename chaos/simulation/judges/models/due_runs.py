@@ -2,8 +2,8 @@
 
 A run is due at once, except:
 
-- for half a second after a begin that was not for workers;
 - during the backoff after a failure of its next function;
+- for half a second after its begin and after each backoff, unless it was begun for workers;
 - for 1, 2, 4, … seconds after each release in a row by a holder that has achieved nothing;
 - for up to three leases, once two holders in a row have died in it;
 - for a further 15 seconds, for a worker that lacks its next function.
@@ -63,6 +63,7 @@ class _Run:
 
     Attributes:
         rest: seconds for which no function is due.
+        grace: seconds for which it is left to its caller after a backoff.
         lease: seconds of its holder's lease; None while it is unlocked.
         failures: participant → failures of its current function.
         backing_off: the participants that have failed since the last retry.
@@ -71,6 +72,7 @@ class _Run:
 
     saga: Saga
     rest: float
+    grace: float
     lease: float | None = None
     failures: Counter[str] = field(default_factory=Counter)
     backing_off: set[str] = field(default_factory=set)
@@ -104,7 +106,7 @@ class _Run:
     def retry(self) -> None:
         """Make all functions due."""
         self.backing_off.clear()
-        self.rest = 0.0
+        self.rest = self.grace = 0.0
         self.idle_holders = 0
 
     def lock(self, lease: float) -> None:
@@ -134,7 +136,8 @@ class _Run:
         longest = options.max_retry_interval / 1000 or max(first, LONGEST_BACKOFF)
         delays = dict.fromkeys(_next_functions(self.saga), self.rest)
         for name in self.backing_off.intersection(delays):
-            delays[name] = max(self.rest, _doubled(first, self.failures[name], longest))
+            backoff = _doubled(first, self.failures[name], longest)
+            delays[name] = max(self.rest, backoff + self.grace)
         return Waiting(revision, self.saga.decision, delays, self.has_silent_failure)
 
 
@@ -192,7 +195,8 @@ class DueRunModel(Model):
         prefix = f"{start}{marker}{rest.partition('/')[0]}/"
         self.by_prefix.setdefault(prefix, []).append(number)
         self._by_lock[f"{prefix}{number}"] = number
-        self._runs[number] = _Run(saga, rest=0.0 if begin.for_workers else LEFT_TO_CALLER)
+        grace = 0.0 if begin.for_workers else LEFT_TO_CALLER
+        self._runs[number] = _Run(saga, rest=grace, grace=grace)
         self._history[number] = []
         return True
 

@@ -22,7 +22,7 @@ from chaos.simulation.judges.models.model import Entry, Model, request_of
 from chaos.simulation.judges.models.queues import Holder
 from chaos.simulation.judges.models.sagas import SagaModel
 from chaos.simulation.judges.models.sessions import SessionModel
-from chaos.simulation.judges.models.transactions import TransactionModel
+from chaos.simulation.judges.models.transactions import Transaction, TransactionModel
 from chaos.simulation.violation import Violation
 from chaos.workloads.runs import has_function, is_hook
 from raftcoord.commands import (
@@ -147,11 +147,14 @@ class RunModel(Model):
         prefix, holder = command.prefix, Holder.of(entry, command.session, command.owner)
         text = f"{command.owner} asks for run {wanted} of {prefix} and gets {claimed}"
         for name, token in self._locks.held_by(holder):
-            if name.startswith(prefix) and (digits := name.removeprefix(prefix)).isdigit():
-                if claimed != RunClaimed(int(digits), token) or events.grant:
-                    raise Violation(ONE_HOLDER, f"{text}, but holds {name} with token {token}")
+            known = self._run_of(prefix, name)
+            if known is None:
+                continue
+            if claimed == RunClaimed(known.id, token) and not events.grant:
                 self._returned_again.add(token)
                 return
+            if known.is_kept:  # the lock of a run may outlast its retention
+                raise Violation(ONE_HOLDER, f"{text}, but holds {name} with token {token}")
         obstacle = self._why_not_free(prefix, wanted)
         if claimed == _NO_RUN and not events.grant:
             # With a backlog, the machine may still have the grant of an expired session.
@@ -161,6 +164,13 @@ class RunModel(Model):
             raise Violation(ONE_HOLDER, f"{text}, but {obstacle}")
         elif not events.grant or claimed != RunClaimed(wanted, events.grant[0].data.reply.token):
             raise Violation(ONE_HOLDER, f"{text}, which is not the grant of that run")
+
+    def _run_of(self, prefix: str, lock: str) -> Transaction | None:
+        """Return the run of a saga that a lock is for, or None."""
+        digits = lock.removeprefix(prefix)
+        is_of_saga = lock.startswith(prefix) and digits.isdecimal()
+        known = self._transactions.by_id.get(int(digits)) if is_of_saga else None
+        return known if known is not None and (known.begin.key or "").startswith(prefix) else None
 
     def _why_not_free(self, prefix: str, number: int) -> str | None:
         if not self._is_unfinished(number):
