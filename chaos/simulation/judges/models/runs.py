@@ -215,9 +215,9 @@ class RunModel(Model):
             for other in self._awaited(number):
                 if not has_function(other, known.decision):
                     yield part._replace(command=AcknowledgeTransaction(number, other))
-        if number in self._sagas.stored and (answer.state == "finished") == self._is_unfinished(
-            number
-        ):
+        # An abort that an operator has forgotten awaits nothing, but keeps the state "aborted".
+        is_tracked = number in self._sagas.stored and not known.is_abandoned
+        if is_tracked and (answer.state == "finished") == self._is_unfinished(number):
             text = f"run {number} is {answer.state} after a step"
             raise Violation(SAGAS, f"{text}, and awaits {self._awaited(number)}")
 
