@@ -24,6 +24,8 @@ BASE_LINGER, LINGER_PER_COMMAND, MAX_LINGER = 0.002, 0.000_3, 0.02
 """Time limit of lingering in seconds: a base, the time for each command, and a cap. On a slow
 machine, writing a response and the Python client's next request take 0.2 ms.
 """
+LINGER_PER_RUN: Final = 0.000_6
+"""Further seconds for each run that a step has claimed. Its worker must first start a thread."""
 MAX_GROWTHS: Final = 2
 """Lingering pauses above this count, which rises if a batch has grown and falls if it has not.
 Clients that wait for their responses soon share one batch; independent ones enlarge every batch.
@@ -46,6 +48,7 @@ class GroupCommit:
         self._expected = 0  # pending commands at which lingering ends; 0 if this batch does not
         self._last_size = self._growths = 0
         self._timer: asyncio.Handle | None = None
+        self._overtime = 0.0
         self._backoff = 0
         self._batches_to_skip = 0
 
@@ -109,14 +112,25 @@ class GroupCommit:
         if self._timer is None and not self._batches_to_skip:
             self._linger(2)
 
+    def run_claimed(self) -> None:
+        """Record that a step of the batch that has just completed has claimed the next run."""
+        self._overtime += LINGER_PER_RUN
+
     def _linger(self, expected: int) -> None:
         self._expected = expected
         limit = min(BASE_LINGER + expected * LINGER_PER_COMMAND, MAX_LINGER)
-        self._timer = self._loop.call_later(limit, self._stop_waiting)
+        self._timer = self._loop.call_later(limit, self._stop_lingering, MAX_LINGER - limit)
+
+    def _stop_lingering(self, seconds_left: float) -> None:
+        if overtime := min(self._overtime, seconds_left):
+            self._timer = self._loop.call_later(overtime, self._stop_waiting)
+        else:
+            self._stop_waiting()
 
     def reset(self) -> None:
         """Stop waiting, without calling `wake`."""
         self._previous = None
+        self._overtime = 0.0
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

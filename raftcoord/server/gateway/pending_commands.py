@@ -258,6 +258,10 @@ class PendingCommands:
         if not self._open:
             self._group_commit.handed_over()
 
+    def run_claimed(self) -> None:
+        """Record that a step has claimed the next run; see `group_commit`."""
+        self._group_commit.run_claimed()
+
     def send_gathered(self) -> None:
         """Propose the collected commands, priority commands first."""
         if not any(self._gathered) or self._delays():

@@ -47,6 +47,8 @@ class SentClaim:
         self._outcome = outcome
         if self._is_abandoned:
             self._release()
+        elif isinstance(self._command, StepRun):
+            self._submissions.run_claimed()
         self._on_done(outcome)
 
     def abandon(self) -> None:
