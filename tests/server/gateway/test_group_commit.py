@@ -65,18 +65,18 @@ async def test_node_that_is_not_scheduled_in_time_keeps_lingering() -> None:
         assert not group_commit.delays(1)
 
 
-@pytest.mark.parametrize(("runs", "waits"), [(0, False), (8, True), (1_000, True)])
 @in_virtual_time
-async def test_lingering_allows_for_the_start_of_claimed_runs(runs: int, waits: bool) -> None:
-    group_commit, batch = GroupCommit(asyncio.get_running_loop(), lambda: None), object()
-    group_commit.proposed(batch, 8)
-    group_commit.completed(batch, 8)
-    for _ in range(runs):
-        group_commit.run_claimed()
-    await asyncio.sleep(0.006)
-    assert group_commit.delays(7) == waits
-    await asyncio.sleep(MAX_LINGER - 0.005)
-    assert not group_commit.delays(7)
+async def test_lingering_allows_for_the_start_of_claimed_runs() -> None:
+    for runs in 0, 8, 1_000:
+        group_commit, batch = GroupCommit(asyncio.get_running_loop(), lambda: None), object()
+        group_commit.proposed(batch, 8)
+        group_commit.completed(batch, 8)
+        for _ in range(runs):
+            group_commit.run_claimed()
+        await asyncio.sleep(0.006)
+        assert group_commit.delays(7) == bool(runs)
+        await asyncio.sleep(MAX_LINGER - 0.005)
+        assert not group_commit.delays(7)
 
 
 @in_virtual_time
