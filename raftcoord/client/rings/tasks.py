@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Final
 
 from raftcoord.client.rings.serving import ServedRanges, Work
+from raftcoord.client.runtime.failure_log import FailureLog
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.hashring.partitions import PartitionId
 
@@ -45,6 +47,7 @@ class PartitionTask:
 
     Args:
         point: the partition's position on the ring.
+        failures: the log that all tasks of the member share.
         on_end: called in the background thread when the runner has called `end`.
 
     Attributes:
@@ -58,6 +61,7 @@ class PartitionTask:
         *,
         point: int,
         token: int,
+        failures: FailureLog,
         on_end: Callable[[PartitionTask], None],
     ) -> None:
         self.ring = served.ring
@@ -66,6 +70,7 @@ class PartitionTask:
         self.is_revoked = False
         self._served = served
         self._point = point
+        self._failures = failures
         self._on_end = on_end
         self._loop = asyncio.get_running_loop()
 
@@ -81,8 +86,11 @@ class PartitionTask:
                 self._served.end(blocks)
 
     def log_failure(self) -> None:
-        """Log the exception that is being handled."""
-        _log.exception("the task of partition %r of ring %s failed", self.partition, self.ring)
+        """Log the exception that is being handled; briefly if the member has had it before."""
+        error = sys.exc_info()[1]
+        assert error is not None
+        subject = f"the task of partition {self.partition!r} of ring {self.ring}"
+        self._failures.failed(subject, error)
 
     def end(self) -> None:
         """Report from any thread that the function will not be called again."""
@@ -108,6 +116,7 @@ class PartitionTasks:
         self.points: Mapping[PartitionId, int] = {}
         self._served = served
         self._start = start
+        self._failures = FailureLog(_log)
         self._running: dict[PartitionId, tuple[PartitionTask, Callable[[], None]]] = {}
 
     def update(self) -> None:
@@ -137,7 +146,12 @@ class PartitionTasks:
             return
         assert self._start is not None
         task = PartitionTask(
-            self._served, partition, point=self.points[partition], token=token, on_end=self._ended
+            self._served,
+            partition,
+            point=self.points[partition],
+            token=token,
+            failures=self._failures,
+            on_end=self._ended,
         )
         self._running[partition] = task, self._start(task)
 

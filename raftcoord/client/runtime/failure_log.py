@@ -64,5 +64,7 @@ class FailureLog:
 
 def one_line(error: BaseException) -> str:
     """Return an exception's class and the first line of its text."""
-    described = "".join(traceback.format_exception_only(error))
+    # A `SyntaxError`, as from an XML parser, begins with indented lines about its position.
+    parts = traceback.format_exception_only(error)
+    described = next(part for part in parts if not part.startswith("  "))
     return described.strip().partition("\n")[0].encode(errors="backslashreplace").decode()

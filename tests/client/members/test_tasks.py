@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import logging
 import sqlite3
 import sys
 import threading
@@ -20,6 +21,7 @@ from raftcoord.client.rings import membership, subscription, tasks
 from raftcoord.client.rings.ranges import Range
 from raftcoord.client.rings.serving import ServedRanges, View
 from raftcoord.client.runtime import threads
+from raftcoord.client.runtime.failure_log import FailureLog
 from raftcoord.client.sync import rings as sync_rings
 from raftcoord.contrib import sql
 from raftcoord.errors import NotFound
@@ -221,7 +223,8 @@ def test_function_is_called_only_with_a_live_lease_and_its_own_token(
     async def may_run() -> bool:
         served = ServedRanges("r", "old")
         served.view = View(SimpleNamespace(remaining=lambda: seconds), ranges=(Range(0, 9, token),))
-        task = tasks.PartitionTask(served, "acme", point=3, token=5, on_end=print)
+        log = FailureLog(logging.getLogger(__name__))
+        task = tasks.PartitionTask(served, "acme", point=3, token=5, failures=log, on_end=print)
         with task.serving() as allowed:
             return allowed
 
@@ -358,6 +361,31 @@ def test_function_that_raises_or_returns_is_called_again(
     assert "a bad record" in caplog.text
     assert "partition 1" not in caplog.text
     assert ("partition 2" in caplog.text) == isinstance(driver, AsyncDriver)
+
+
+def test_error_that_all_tasks_repeat_gets_one_traceback_for_each_member(
+    driver: Driver, caplog: pytest.LogCaptureFixture
+) -> None:
+    calls: Counter[tuple[str, int]] = Counter()
+
+    def work(partition: Any) -> None:
+        calls[partition.ring, partition.id] += 1
+        raise ConnectionRefusedError("the database is down")
+
+    async def async_work(partition: Any) -> None:
+        work(partition)
+
+    async def scenario(driver: Driver) -> None:
+        for name in "rs":
+            ring = driver.client.ring(name)
+            await driver.call(ring.configure(partitions=5, handoff=True))
+            run = async_work if isinstance(driver, AsyncDriver) else work
+            await driver.call(ring.join("old", run=run))
+        await driver.until(lambda: len(calls) == 10 and min(calls.values()) >= 2)
+
+    driver.run(scenario)
+    traced = [record.getMessage() for record in caplog.records if record.exc_info]
+    assert sorted(text.partition(" of ring ")[2] for text in traced) == ["r failed", "s failed"]
 
 
 @pytest.mark.usefixtures("quick_restarts")
