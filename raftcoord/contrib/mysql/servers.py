@@ -10,6 +10,9 @@ from raftcoord.client import Misused
 # MySQL 8.0.28 loses acknowledged prepares in a crash. MariaDB drops a prepared part at a disconnect
 # before 10.5, and has SKIP LOCKED since 10.6.
 _OLDEST: Final = {"MySQL": (8, 0, 30), "MariaDB": (10, 6)}
+IDLE_TIMEOUTS: Final = "wait_timeout", "idle_transaction_timeout", "idle_write_transaction_timeout"
+"""Each of MariaDB's two, unless it is 0, overrides the one before it."""
+LOCK_TIMEOUTS: Final = "innodb_lock_wait_timeout", "lock_wait_timeout"
 
 
 class Release(NamedTuple):
@@ -33,9 +36,12 @@ class Release(NamedTuple):
     def settings_query(self) -> str:
         """The query for `Settings`. It begins no transaction, and takes no snapshot."""
         is_old = self.product == "MariaDB" and self.version < (11, 1)
-        own = "@@session.xa_detach_on_prepare, 0, 0"
+        own = "@@session.xa_detach_on_prepare, @@session.max_execution_time, 0, 0, 0"
         if self.product == "MariaDB":
-            own = "0, @@session.idle_transaction_timeout, @@session.idle_write_transaction_timeout"
+            own = (
+                "0, 0, @@session.max_statement_time, @@session.idle_transaction_timeout,"
+                " @@session.idle_write_transaction_timeout"
+            )
         return (
             "select database(), @@global.read_only,"
             f" @@session.{'tx_read_only' if is_old else 'transaction_read_only'},"
@@ -63,6 +69,8 @@ class Settings(NamedTuple):
     lock_wait_timeout: int
     wait_timeout: int
     xa_detach_on_prepare: int
+    max_execution_time: int
+    max_statement_time: float
     idle_transaction_timeout: int
     idle_write_transaction_timeout: int
 

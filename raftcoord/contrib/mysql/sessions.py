@@ -9,9 +9,9 @@ from __future__ import annotations
 import logging
 import math
 from abc import abstractmethod
-from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Collection, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from weakref import WeakKeyDictionary
 
 from raftcoord.client import Misused
@@ -20,7 +20,6 @@ from raftcoord.contrib.mysql.codes import code_of
 from raftcoord.contrib.mysql.servers import Release, Settings
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import (
-    STEP_ENDS_ITSELF,
     Barrier,
     Discard,
     Fence,
@@ -31,12 +30,15 @@ from raftcoord.contrib.sql.operations.driver import (
 )
 from raftcoord.contrib.sql.operations.portable import Portable, old_snapshot
 
+T = TypeVar("T")
 log = logging.getLogger("raftcoord.mysql")
 
 _END: Final = "and no chain no release"
 """SQL that overrides the session's `completion_type`."""
 _APPLIER_IS_RUNNING: Final = 11
 """Column of SHOW REPLICA STATUS. Its name differs between MySQL and MariaDB."""
+_MAX_SECONDS: Final = 2**31 // 1000
+"""Highest value that all timeouts of both servers accept: almost 25 days."""
 _BLOCKED: Final = (
     "The statement waited for another transaction, or for a prepared part that needs `raftcoord tx"
     " recover`. To end the transactions of frozen clients, lower their wait_timeout"
@@ -162,7 +164,7 @@ class MySql(Portable):
         await self.check_idle()
 
     @scope
-    async def changed(self, **variables: int) -> AsyncIterator[None]:
+    async def changed(self, **variables: float) -> AsyncIterator[None]:
         """Change variables of `Settings` for the block."""
         before = {name: getattr(self.settings, name) for name in variables}
         names = [name for name in variables if variables[name] != before[name]]
@@ -186,7 +188,7 @@ class MySql(Portable):
 
     def lock_waits_limited(self, seconds: float) -> AbstractAsyncContextManager[None]:
         """Limit each wait of the block for a row or a table."""
-        return self.limited(seconds, "innodb_lock_wait_timeout", "lock_wait_timeout")
+        return self.limited(seconds, *servers.LOCK_TIMEOUTS)
 
     async def warn_of_kept_changes(self) -> None:
         """Log if the last statement, a rollback, was incomplete."""
@@ -331,13 +333,17 @@ class MySql(Portable):
     async def transaction(self) -> AsyncIterator[None]:
         # Not BEGIN: after a deadlock, each later statement of the block would commit by itself.
         async with self.changed(autocommit=0), self._ending():
-            with self.orm.forbid_ending(STEP_ENDS_ITSELF):
+            with self.orm.forbid_ending(self.ends_itself):
                 yield
 
     async def lock_step(self, barrier: Barrier, expires_in: float | None) -> Progress | None:
+        return await self._first_lock(super().lock_step(barrier, expires_in), self.steps_table)
+
+    async def _first_lock(self, locking: Awaitable[T], table: str) -> T | None:
+        """Await a transaction's first statements. Return None if a new one must repeat them."""
         with self.explaining():
             try:
-                return await super().lock_step(barrier, expires_in)
+                return await locking
             except Exception as error:
                 # Two duplicates deadlock if they wait for a first request that rolls back.
                 if code_of(error) not in (codes.DEADLOCK, codes.RECORD_CHANGED, codes.NO_TABLE):
@@ -345,8 +351,29 @@ class MySql(Portable):
                 is_missing = self.is_missing_table(error)
             await self.run(f"rollback {_END}")
             if is_missing:
-                await self.create_missing([self.steps_table])
+                await self.create_missing([table])
             return None
+
+    @scope
+    async def polling(self, timeout: float) -> AsyncIterator[None]:
+        await self.check_idle()
+        seconds = math.ceil(min(timeout, _MAX_SECONDS))
+        # Only the end of its connection frees the fence of a frozen worker.
+        limits: dict[str, float] = {
+            name: min(getattr(self.settings, name), seconds)
+            for name in (*servers.IDLE_TIMEOUTS, *servers.LOCK_TIMEOUTS)
+        }
+        if self.release.product == "MariaDB":
+            limits["max_statement_time"] = min(self.settings.max_statement_time or seconds, seconds)
+        else:  # it limits only SELECT
+            limit = seconds * 1000
+            limits["max_execution_time"] = min(self.settings.max_execution_time or limit, limit)
+        async with self.changed(**limits):
+            yield
+
+    async def begin_round(self, fence: Fence | None, timeout: float, *, writes: bool) -> bool:
+        beginning = super().begin_round(fence, timeout, writes=writes)
+        return bool(await self._first_lock(beginning, "raftcoord_fences"))
 
     @scope
     async def around_block(self) -> AsyncIterator[None]:

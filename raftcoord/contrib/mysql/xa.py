@@ -29,6 +29,7 @@ from raftcoord.client import Misused
 from raftcoord.contrib.mysql import codes
 from raftcoord.contrib.mysql.codes import code_of
 from raftcoord.contrib.mysql.handover import Handover, held
+from raftcoord.contrib.mysql.servers import IDLE_TIMEOUTS
 from raftcoord.contrib.mysql.sessions import MySql, log
 from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.identity import PREFIX
@@ -48,8 +49,6 @@ GRACE: Final = 5.0
 """Seconds after the client's wait for the decision at which the server disconnects the client."""
 MIN_AGE: Final = timedelta(seconds=1)
 """Age at which a prepared part may be abandoned. A live one lasts for milliseconds."""
-_IDLE_TIMEOUTS: Final = "wait_timeout", "idle_transaction_timeout", "idle_write_transaction_timeout"
-"""Each of MariaDB's two, unless it is 0, overrides the one before it."""
 _MARKERS_PER_STATEMENT: Final = 500
 
 
@@ -285,7 +284,7 @@ class XaBranch(Branch):
         if not await db.has_savepoint(f"release {BLOCK}"):
             raise unusable("ended")
         wait = max(min(self._wait, self._deadline - time.monotonic()), 0)
-        await self._settings.enter_async_context(db.limited(wait + GRACE, *_IDLE_TIMEOUTS))
+        await self._settings.enter_async_context(db.limited(wait + GRACE, *IDLE_TIMEOUTS))
         await db.run("xa end %s", self._xid)
         self._state = "prepared"
         await db.run("xa prepare %s", self._xid)

@@ -8,6 +8,7 @@ it. Each database must therefore end the wait itself.
   `lock_timeout` restarts with each lock, so both are set.
 - Both count from the start of the wait, which can therefore end up to one timeout late.
 - `transaction_timeout` and `idle_in_transaction_session_timeout` would close the user's connection.
+  Only a `Poller` sets the latter, because nothing else frees the fence of a frozen worker.
 """
 
 import math
@@ -32,6 +33,11 @@ def lower(setting: LiteralString, seconds: float) -> LiteralString:
 def limit_waits(seconds: float) -> LiteralString:
     """Return a SQL expression that limits each later statement of this transaction."""
     return f"{lower('statement_timeout', seconds)} || {lower('lock_timeout', seconds)}"
+
+
+def limit_round(seconds: float) -> LiteralString:
+    """Return a SQL expression like `limit_waits` that also limits the client's pauses."""
+    return f"{limit_waits(seconds)} || {lower('idle_in_transaction_session_timeout', seconds)}"
 
 
 def sqlstate(error: BaseException) -> str | None:

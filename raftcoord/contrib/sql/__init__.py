@@ -9,7 +9,7 @@ client dies in between, `recover` finishes the prepared parts.
 
 `Database`, `participant` and `step` apply the requests of a saga exactly once, in a `Saga` and in a
 web service. `send` and `saga` tie a message or a saga to a local commit. `fence` rejects the
-transactions of a former lock holder.
+transactions of a former lock holder, and `Database` those of a `Poller`'s former worker.
 
 This package has the course of each function, and no SQL of any one database. The packages
 `postgres`, `mysql` and `sqlite` beside it supply the operations.
@@ -17,6 +17,7 @@ This package has the course of each function, and no SQL of any one database. Th
 - `transactions`, `database`, `participants`, `steps`, `outbox`, `backlog`, `fences`, `recovery`,
   `tables`: the public functions.
 - `sources`: the engines, pools and functions from which a `Database` takes its connections.
+- `rounds`: the transaction around a `Poller`'s function.
 - `two_phase`: the course of a transaction.
 - `databases`: chooses the database and the driver by the connection.
 - `operations`: what a database must supply.

@@ -1,11 +1,11 @@
-"""`Database`: the argument `db=` of a `Saga`'s steps and hooks, which run inside `sql.step`."""
+"""`Database`: the argument `db=` of a `Saga`'s steps and hooks, and of a `Poller`."""
 
 from __future__ import annotations
 
 import inspect
 import json
 import logging
-from collections.abc import Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
@@ -13,12 +13,20 @@ from msgspec.structs import asdict, replace
 
 from raftcoord import arguments, system
 from raftcoord.client import Client, Message, Misused, StepRefused
-from raftcoord.client.runtime.callables import display_name, ensure_finished, is_coroutine_function
+from raftcoord.client.pollers.rounds import PollerDatabase, Round, async_listed, listed
+from raftcoord.client.runtime.callables import (
+    display_name,
+    ensure_finished,
+    is_asynchronous,
+    is_coroutine_function,
+)
 from raftcoord.client.sagas.adapters import StepFunction
 from raftcoord.client.sagas.functions import Function, StepDatabase
+from raftcoord.contrib.sql.fences import fence_of
 from raftcoord.contrib.sql.orms.wrappers import is_django
 from raftcoord.contrib.sql.outbox import to_json_value
 from raftcoord.contrib.sql.recovery import recover, rejections
+from raftcoord.contrib.sql.rounds import async_polled, polled
 from raftcoord.contrib.sql.sources import async_connected, connected, source_of
 from raftcoord.contrib.sql.steps import Step, async_step, step
 from raftcoord.errors import Malformed
@@ -29,11 +37,21 @@ _DEAD_HOST: Final = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_USER_TIMEOUT":
 _log = logging.getLogger("raftcoord.sagas")
 
 
-class Database(StepDatabase):
-    """A database in which a `Saga`'s functions do their work exactly once; see `Saga.step`.
+class Database(StepDatabase, PollerDatabase):
+    """A database for the exactly-once work of `Saga.step`, or for the fenced rounds of a `Poller`.
 
     Each call of such a function gets a connection with an open transaction, as in `step`. The
     library commits it, so the function must not. Creating this object opens no connection.
+
+    A poller's `timeout` also limits each statement, and each pause between two. The server ends the
+    connection after a longer pause, which frees the fence of a frozen worker. Of the statements,
+    MySQL limits only SELECT and the waits for locks. SQLite limits only the wait for its one write
+    lock, which each round holds to its end: rounds run one after the other, the connection's own
+    `timeout` must cover their queue, and a frozen worker stops all writers.
+
+    A round fails if its function commits or rolls back. SQLite prevents that, as do SQLAlchemy,
+    Django and psycopg 3 for their own methods. Otherwise it is noticed only when the function
+    returns, which may by then have committed work without the fence.
 
     `raftcoord worker` also relays this database's outbox, on a blocking connection outside the
     pool. For an asynchronous engine, it opens the engine's URL with psycopg, PyMySQL or sqlite3,
@@ -94,7 +112,7 @@ class Database(StepDatabase):
 
     def _once(self, function: Function) -> StepFunction:
         source = self._source
-        count = self._count_arguments(function)
+        count = 1 + self._takes_connection(function, "message")
 
         def blocking(message: Message) -> Any:
             with connected(source.open()) as db, step(db, message) as current, _checked(current):
@@ -112,6 +130,45 @@ class Database(StepDatabase):
             return _outcome(current)
 
         is_async = is_coroutine_function(function)
+        return self._wrapper(function, asynchronous if is_async else blocking)
+
+    def _listing(self, function: Function, timeout: float) -> Callable[[], Any]:
+        source = self._source
+        takes_connection = self._takes_connection(function)
+
+        def blocking() -> list[Any]:
+            with connected(source.open()) as db, polled(db, None, timeout, writes=False):
+                return listed(function(db) if takes_connection else function())
+
+        async def asynchronous() -> list[Any]:
+            async with async_connected(source.open()) as db:
+                async with async_polled(db, None, timeout, writes=False):
+                    return await async_listed(function(db))
+
+        return self._wrapper(function, asynchronous if is_asynchronous(function) else blocking)
+
+    def _polling(self, function: Function, timeout: float) -> Callable[[Round, bool], Any]:
+        source = self._source
+        count = 1 + self._takes_connection(function, "round")
+
+        def blocking(this: Round, is_fenced: bool) -> None:
+            fence = fence_of(this) if is_fenced else None
+            with connected(source.open()) as db, polled(db, fence, timeout, writes=True):
+                ensure_finished(function, function(*(this, db)[:count]))
+
+        async def asynchronous(this: Round, is_fenced: bool) -> None:
+            fence = fence_of(this) if is_fenced else None
+            async with async_connected(source.open()) as db:
+                async with async_polled(db, fence, timeout, writes=True):
+                    ensure_finished(function, await function(this, db))
+
+        is_async = is_coroutine_function(function)
+        return self._wrapper(function, asynchronous if is_async else blocking)
+
+    def _wrapper(self, function: Function, wrapper: Function) -> Function:
+        """Name a wrapper like its function. Raises WrongType unless its kind suits the source."""
+        source = self._source
+        is_async = inspect.iscoroutinefunction(wrapper)
         if source.is_async not in (None, is_async):
             allowed = "async def" if source.is_async else "def"
             kind = "asynchronous" if source.is_async else "blocking"
@@ -119,27 +176,32 @@ class Database(StepDatabase):
             raise arguments.WrongType(text, field="db", allowed=allowed)
         if is_async:
             source.is_async = True  # that of a function shows only here
-        wrapper = asynchronous if is_async else blocking
         wrapper.__name__ = display_name(function)
         return wrapper
 
-    def _count_arguments(self, function: Function) -> int:
-        """Return 2 if a function takes the message and the connection, or 1. Raises WrongType."""
+    def _takes_connection(self, function: Function, *leading: str) -> bool:
+        """Return whether a function takes the connection. Raises WrongType.
+
+        Args:
+            leading: the names of its arguments before the connection.
+        """
         signature = inspect.signature(function)
-        counts: tuple[int, ...] = (2,)
+        choices = [True]
         if not self._source.passes_connection:
-            second = list(signature.parameters.values())[1:2]
+            last = list(signature.parameters.values())[len(leading) :][:1]
             # An option such as `pieces=1` must not get the connection.
-            is_option = any(each.default is not each.empty and each.name != "db" for each in second)
-            counts = (1,) if is_option else (2, 1)
-        for count in counts:
+            is_option = any(each.default is not each.empty and each.name != "db" for each in last)
+            choices = [False] if is_option else [True, False]
+        for takes_connection in choices:
             try:
-                signature.bind(*range(count))
+                signature.bind(*range(len(leading) + takes_connection))
             except TypeError:
                 continue
-            return count
-        text = f"{display_name(function)} has db=, so it must take the message and the connection"
-        raise arguments.WrongType(text, field="db", allowed="function(message, db)")
+            return takes_connection
+        needed = " and ".join(f"the {name}" for name in (*leading, "connection"))
+        text = f"{display_name(function)} has db=, so it must take {needed}"
+        allowed = f"function({', '.join((*leading, 'db'))})"
+        raise arguments.WrongType(text, field="db", allowed=allowed)
 
 
 @contextmanager

@@ -90,6 +90,12 @@ async def _store(db: Driver, fences: list[Fence]) -> None:
         await db.store_tokens(fences)
 
 
+def fence_of(partition: BasePartition) -> Fence:
+    """Return the fence of a ring's partition, or of a `Poller`'s round. Raises Malformed."""
+    joined = fields.name("the name of the ring and its partition", partition._fence_name())
+    return Fence("other", joined, partition.token)
+
+
 def _parse(grant: object, name: object, token: object, kind: FenceKind) -> list[Fence]:
     """Return the fences of a call, sorted so that two calls cannot deadlock."""
     if grant is None and name is not None:
@@ -110,8 +116,7 @@ def _parse(grant: object, name: object, token: object, kind: FenceKind) -> list[
         text = "a grant has its own name, token and kind: pass either the grant or those"
         raise Malformed(text, field="grant", allowed=allowed)
     if isinstance(grant, BasePartition):
-        joined = fields.name("the name of the ring and its partition", grant._fence_name())
-        return [Fence("other", joined, grant.token)]
+        return [fence_of(grant)]
     spec = grant._hold.spec
     if spec.sharing != ("exclusive", None, None):
         text = (

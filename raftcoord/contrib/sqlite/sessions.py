@@ -20,13 +20,7 @@ from typing import Final, TypeVar
 
 from raftcoord.client import Misused
 from raftcoord.contrib.sql.blocking import scope
-from raftcoord.contrib.sql.operations.driver import (
-    STEP_ENDS_ITSELF,
-    Barrier,
-    Progress,
-    Rows,
-    unusable,
-)
+from raftcoord.contrib.sql.operations.driver import Barrier, Fence, Progress, Rows, unusable
 from raftcoord.contrib.sql.operations.parts import Parts
 from raftcoord.contrib.sql.operations.portable import Portable
 from raftcoord.contrib.sql.operations.portable_records import PortableRecords
@@ -250,9 +244,9 @@ class Sqlite(Portable):
 
     @scope
     async def transaction(self) -> AsyncIterator[None]:
-        """Commit after the block. `lock_step` begins, and `stepping` rolls back."""
+        """Commit after the block. `lock_step` or `begin_round` begins, `stepping` rolls back."""
         try:
-            with self.orm.forbid_ending(STEP_ENDS_ITSELF):
+            with self.orm.forbid_ending(self.ends_itself):
                 yield
         finally:
             self.orm.record_begun(is_begun=False)
@@ -266,6 +260,17 @@ class Sqlite(Portable):
         self.orm.record_begun(is_begun=True)
         await self._use(_expire_at_rollback)
         return progress
+
+    async def begin_round(self, fence: Fence | None, timeout: float, *, writes: bool) -> bool:
+        with self.explaining():
+            if writes:
+                await self._use(_begin)
+            elif not await self._use(lambda connection: connection.in_transaction):
+                await self.run("begin")
+            await super().begin_round(fence, timeout, writes=writes)
+        self.orm.record_begun(is_begun=True)
+        await self._use(_expire_at_rollback)
+        return True
 
     @scope
     async def around_block(self) -> AsyncIterator[None]:
@@ -289,13 +294,19 @@ class Sqlite(Portable):
             yield
         except Exception as error:
             if denied:
-                raise _denied(was_open=denied[0]) from error
+                raise self._denied(was_open=denied[0]) from error
             raise
         finally:
             with suppress(sqlite3.ProgrammingError, Misused):  # the connection is closed
                 await self._use(lambda connection: connection.set_authorizer(None))
         if denied:
-            raise _denied(was_open=denied[0])
+            raise self._denied(was_open=denied[0])
+
+    def _denied(self, *, was_open: bool) -> Misused:
+        if not was_open:
+            return unusable("ended")
+        text = f"{self.ends_itself}. On SQLite, executescript() and `with connection` commit too"
+        return Misused(text, reason="ended")
 
     def parts(self) -> Parts:
         text = (
@@ -366,13 +377,3 @@ def _restore(connection: sqlite3.Connection, before: _Before) -> None:
         connection.isolation_level = None
     if _is_always_open(connection):
         _execute(connection, "begin")
-
-
-def _denied(*, was_open: bool) -> Misused:
-    if not was_open:
-        return unusable("ended")
-    text = (
-        "a step ends its own transaction: do not use commit(), rollback(), executescript() or"
-        " `with connection` in its block"
-    )
-    return Misused(text, reason="ended")

@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, LiteralString
 from raftcoord.contrib.postgres.drivers.base import REPLICATION_WAIT, AsyncPostgres
 from raftcoord.contrib.postgres.parts import PostgresParts
 from raftcoord.contrib.postgres.preparing import Preparing
-from raftcoord.contrib.sql.operations.driver import STEP_ENDS_ITSELF, Rows
+from raftcoord.contrib.sql.operations.driver import Rows
 from raftcoord.contrib.sql.operations.parts import Parts
 
 _asyncpg = import_module("asyncpg")
@@ -90,7 +90,7 @@ class Asyncpg(AsyncPostgres, Preparing):
     async def transaction(self) -> AsyncIterator[None]:
         async with self._discard_if_broken():
             is_begun = await self._begin_in_wrapper()
-            with self.orm.forbid_ending(STEP_ENDS_ITSELF):
+            with self.orm.forbid_ending(self.ends_itself):
                 async with self._end_in_wrapper() if is_begun else self._transaction():
                     yield
 

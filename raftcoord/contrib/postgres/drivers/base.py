@@ -1,10 +1,11 @@
-"""The operations of fences, steps and senders in PostgreSQL, for any of its drivers."""
+"""The operations of fences, steps, rounds and senders in PostgreSQL, for any of its drivers."""
 
 import json
+import sys
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from typing import Final, LiteralString, NoReturn
+from typing import Any, Final, LiteralString, NoReturn
 
 from raftcoord.client import Misused
 from raftcoord.contrib.postgres import blockers, schema, timeouts
@@ -19,6 +20,7 @@ from raftcoord.contrib.sql.operations.driver import (
     Outgoing,
     Progress,
     Rows,
+    round_ended,
     unusable,
 )
 from raftcoord.contrib.sql.operations.parts import Parts
@@ -27,6 +29,7 @@ from raftcoord.contrib.sql.orms.wrappers import kind_of
 from raftcoord.errors import Malformed
 
 SERIALIZATION_FAILURE: Final = "40001"
+_IN_FAILED_TRANSACTION: Final = "25P02"
 REPLICATION_WAIT: Final = "SyncRepWaitForLSN"
 """The server function that warns of a cancelled wait for a standby, in any language of messages."""
 
@@ -73,6 +76,11 @@ insert into raftcoord.steps (id, participant, cluster, transaction) values (%s, 
 on conflict (id, participant) do update set state = %s, result = %s, unfinished = 0
 returning {schema.DURABLE}
 """
+
+# A local setting ends with its transaction. A savepoint would tell the same, but costs a further
+# round trip and a subtransaction.
+_MARK_ROUND: Final = "set_config('raftcoord.round', 'open', true)"
+_IS_ROUND_OPEN: Final = "select 1 where current_setting('raftcoord.round', true) = 'open'"
 
 
 class Postgres(Driver):
@@ -145,7 +153,7 @@ class Postgres(Driver):
             evaluate: SQL expression to evaluate in either case, without a round trip of its own.
         """
         query = f"select {evaluate}"
-        if not await self.has_rows(f"{query} where to_regclass('raftcoord.{table}') is not null"):
+        if not await self.has_rows(f"{query} where {_exists(table)}"):
             await self.run(f"{query};{create}")
 
     async def create_tables(self) -> None:
@@ -163,12 +171,15 @@ class Postgres(Driver):
             await self._ensure_table("fences", schema.FENCES)
             self._require_transaction(FENCE_ALONE)
             for each in fences:
-                name = each.name.encode("unicode_escape").decode()  # ASCII fits every encoding
-                ((highest, _),) = await self.run(_STORE_TOKEN, each.kind, name, each.token)
-                if highest > each.token:
-                    with suppress(Exception):
-                        await self.run(_ABORT)
-                    raise each.stale(highest, "raftcoord.fences")
+                await self._store_token(each)
+
+    async def _store_token(self, fence: Fence) -> None:
+        name = fence.name.encode("unicode_escape").decode()  # ASCII fits every encoding
+        ((highest, _),) = await self.run(_STORE_TOKEN, fence.kind, name, fence.token)
+        if highest > fence.token:
+            with suppress(Exception):
+                await self.run(_ABORT)
+            raise fence.stale(highest, "raftcoord.fences")
 
     async def add(self, row: Outgoing) -> None:
         # `raftcoord.outbox` has no column for a kind, an order or options.
@@ -219,6 +230,41 @@ class Postgres(Driver):
     async def record_step(self, barrier: Barrier, state: str, result: str) -> None:
         await self.run(_RECORD_STEP, *barrier, state, result)
 
+    async def begin_round(self, fence: Fence | None, timeout: float, *, writes: bool) -> bool:
+        settings = f"select {timeouts.limit_round(timeout)} || {_MARK_ROUND}"
+        if fence is None:
+            await self.run(settings)
+            return True
+        try:
+            with self.explain_rights("fences"), _explain_blocked_fence():
+                if not await self.has_rows(f"{settings} where {_exists('fences')}"):
+                    await self.run(f"{settings};{schema.FENCES}")
+                    return False
+                await self._store_token(fence)
+        except Exception as error:
+            if sqlstate(error) != SERIALIZATION_FAILURE:
+                raise
+            return False
+        return True
+
+    @scope
+    async def around_round(self) -> AsyncIterator[None]:
+        rollback: Any = getattr(sys.modules.get("psycopg"), "Rollback", ())
+        try:
+            with self.orm.forbid_ending(self.ends_itself):
+                yield
+        except rollback as error:  # psycopg's transaction would swallow it
+            raise Misused(self.ends_itself, reason="ended") from error
+        # In a failed transaction, COMMIT would roll back in silence.
+        try:
+            is_open = await self.has_rows(_IS_ROUND_OPEN)
+        except Exception as error:
+            if sqlstate(error) != _IN_FAILED_TRANSACTION:
+                raise
+            is_open = False
+        if not is_open:
+            raise round_ended()
+
     def parts(self) -> Parts:
         self._require_psycopg()
 
@@ -229,6 +275,10 @@ class Postgres(Driver):
         text = "is not a psycopg 3 connection or a SQLAlchemy or Django wrapper of one"
         allowed = "psycopg.Connection, sqlalchemy.Connection, sqlalchemy.orm.Session"
         raise Malformed(f"{kind_of(self.connection)} {text}", field="databases", allowed=allowed)
+
+
+def _exists(table: LiteralString) -> LiteralString:
+    return f"to_regclass('raftcoord.{table}') is not null"
 
 
 @contextmanager

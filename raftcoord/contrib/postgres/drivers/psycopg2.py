@@ -7,7 +7,7 @@ from typing import Any, LiteralString
 
 from raftcoord.contrib.postgres.drivers.base import Postgres
 from raftcoord.contrib.sql.blocking import awaitable
-from raftcoord.contrib.sql.operations.driver import STEP_ENDS_ITSELF, Barrier, Rows
+from raftcoord.contrib.sql.operations.driver import Barrier, Rows
 from raftcoord.contrib.sql.operations.orm import Orm
 
 _psycopg2 = import_module("psycopg2")
@@ -56,7 +56,7 @@ class Psycopg2(Postgres):
         connection, autocommit = self.connection, self.connection.autocommit
         connection.autocommit = False
         try:
-            with self.orm.forbid_ending(STEP_ENDS_ITSELF):
+            with self.orm.forbid_ending(self.ends_itself):
                 yield
             connection.commit()
         finally:

@@ -1,4 +1,4 @@
-"""One connection, with the operations of fences, steps and senders.
+"""One connection, with the operations of fences, steps, rounds and senders.
 
 The operations are coroutines even for a blocking connection; see `raftcoord.contrib.sql.blocking`.
 """
@@ -43,7 +43,7 @@ MESSAGE_ALONE: Final = (
     "autocommit would commit the message alone: send it inside a transaction block"
 )
 
-STEP_ENDS_ITSELF: Final = (
+_STEP_ENDS_ITSELF: Final = (
     "a step ends its own transaction: do not commit or roll back. To discard its work, raise"
     " StepRefused, or in the block of sql.step call step.refuse()"
 )
@@ -52,6 +52,16 @@ STEP_ENDS_ITSELF: Final = (
 def unusable(reason: str) -> Misused:
     """Return the error, with advice, for a connection in the wrong state."""
     return Misused(_PROBLEMS[reason], reason=reason)
+
+
+def round_ended() -> Misused:
+    """Return the error for a `Poller`'s function that has returned without its transaction."""
+    text = (
+        "the poller's transaction was ended inside its function, and later statements had no fence."
+        " Do not commit or roll back there, and on MySQL do not change the schema. Let a database"
+        " error propagate, or catch it around a savepoint"
+    )
+    return Misused(text, reason="ended")
 
 
 class Discard(Exception):
@@ -122,6 +132,7 @@ class Driver(ABC):
     Attributes:
         connection: the driver's own connection object.
         orm: the ORM that uses it.
+        ends_itself: message for a commit or a rollback inside `transaction`.
     """
 
     is_async: ClassVar[bool] = False
@@ -131,6 +142,7 @@ class Driver(ABC):
     def __init__(self, connection: Any, orm: Orm | None = None) -> None:
         self.connection = connection
         self.orm = orm or Orm()
+        self.ends_itself = _STEP_ENDS_ITSELF
         self._is_disconnected = False
 
     def busy(self) -> Misused:
@@ -251,6 +263,30 @@ class Driver(ABC):
     @abstractmethod
     async def record_step(self, barrier: Barrier, state: str, result: str) -> None:
         """Store a step's outcome. Raise if the transaction that locked its row has ended."""
+
+    def polling(self, timeout: float) -> AbstractAsyncContextManager[None]:
+        """Enclose all attempts of a `Poller`'s transaction, as `stepping` does for a step.
+
+        Args:
+            timeout: most seconds that a statement may take, and that the client may stay silent.
+        """
+        return self.stepping(timeout)
+
+    @abstractmethod
+    async def begin_round(self, fence: Fence | None, timeout: float, *, writes: bool) -> bool:
+        """Store the token in a new `transaction`. False asks to commit that, and to begin anew.
+
+        A server creates a missing table in a transaction of its own. Otherwise the rounds of all
+        other keys would wait for the first one.
+
+        Args:
+            timeout: as for `polling`.
+            writes: False for a listing, which must not take SQLite's write lock.
+        """
+
+    @abstractmethod
+    def around_round(self) -> AbstractAsyncContextManager[None]:
+        """Enclose a `Poller`'s function. Raise if the transaction of `begin_round` has ended."""
 
     def around_part(self) -> AbstractContextManager[None]:
         """Enclose the user's block in a part, unless the driver itself rejects a commit there."""

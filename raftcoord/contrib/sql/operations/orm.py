@@ -61,6 +61,10 @@ class Orm:
 
     # In SQLite, a SQLAlchemy hook may send BEGIN, and a savepoint without BEGIN commits by itself.
 
+    def without_write_lock(self) -> AbstractContextManager[None]:
+        """Keep the ORM from beginning its transactions in the block with BEGIN IMMEDIATE."""
+        return nullcontext()
+
     async def run_due_hooks(self) -> None:
         """Run the ORM's begin hooks, if the database's transaction lacks them."""
 

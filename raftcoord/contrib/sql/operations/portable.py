@@ -1,4 +1,4 @@
-"""The operations of fences, steps and senders, in the SQL that MySQL and SQLite share.
+"""The operations of fences, steps, rounds and senders, in the SQL that MySQL and SQLite share.
 
 Unlike PostgreSQL, both go on after a failed statement, and both can end a transaction by
 themselves: MySQL at a deadlock or a change of the schema, SQLite at a full disk. Later statements
@@ -29,6 +29,7 @@ from raftcoord.contrib.sql.operations.driver import (
     Outgoing,
     Progress,
     Rows,
+    round_ended,
     unusable,
 )
 from raftcoord.errors import Malformed
@@ -128,21 +129,24 @@ class Portable(Driver):
         await self.orm.begin()
         with self.explaining():
             await self.join_transaction(FENCE_ALONE)
-            # All locks come first, because the first plain read may fix the snapshot.
-            latest = [await self._lock_fence(each) for each in fences]
-            for each, (highest, uses) in zip(fences, latest, strict=True):
-                if highest > each.token:
-                    await self.abort()
-                    raise each.stale(highest, "raftcoord_fences")
-                seen = await self.run(f"select uses from {_FENCE_ROW}", each.kind, each.name)
-                if seen != [(uses,)]:
-                    await self.abort()
-                    raise old_snapshot()
-                await self.run(
-                    f"update raftcoord_fences set token = %s, uses = uses + 1, at = {self.now}"
-                    " where kind = %s and name = %s",
-                    *(each.token, each.kind, each.name),
-                )
+            await self._store_in_transaction(fences)
+
+    async def _store_in_transaction(self, fences: Sequence[Fence]) -> None:
+        # All locks come first, because the first plain read may fix the snapshot.
+        latest = [await self._lock_fence(each) for each in fences]
+        for each, (highest, uses) in zip(fences, latest, strict=True):
+            if highest > each.token:
+                await self.abort()
+                raise each.stale(highest, "raftcoord_fences")
+            seen = await self.run(f"select uses from {_FENCE_ROW}", each.kind, each.name)
+            if seen != [(uses,)]:
+                await self.abort()
+                raise old_snapshot()
+            await self.run(
+                f"update raftcoord_fences set token = %s, uses = uses + 1, at = {self.now}"
+                " where kind = %s and name = %s",
+                *(each.token, each.kind, each.name),
+            )
 
     async def _lock_fence(self, fence: Fence) -> tuple[int, int]:
         """Lock a fence's row, and return its latest token and count of uses."""
@@ -240,3 +244,16 @@ class Portable(Driver):
             f"update raftcoord_steps set state = %s, result = %s, unfinished = 0 {_STEP_KEY}",
             *(state, result, barrier.id, barrier.participant),
         )
+
+    async def begin_round(self, fence: Fence | None, timeout: float, *, writes: bool) -> bool:
+        if fence is not None:
+            await self._store_in_transaction([fence])
+        await self.run(BLOCK)
+        return True
+
+    @scope
+    async def around_round(self) -> AsyncIterator[None]:
+        async with self.around_block(), self.savepoint():
+            yield
+        if not await self.has_savepoint(f"release {BLOCK}"):
+            raise round_ended()

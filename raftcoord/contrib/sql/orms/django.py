@@ -84,6 +84,19 @@ class Django(Orm):
             raise failure from failure.__cause__
 
     @contextmanager
+    def without_write_lock(self) -> Iterator[None]:
+        """Let `atomic` ignore SQLite's option `transaction_mode` in the block."""
+        mode = getattr(self.wrapper, "transaction_mode", None)
+        if mode is None:
+            yield
+            return
+        self.wrapper.transaction_mode = None
+        try:
+            yield
+        finally:
+            self.wrapper.transaction_mode = mode
+
+    @contextmanager
     def two_phase(self) -> Iterator[None]:
         """Update Django's state in place of its `commit` and `rollback`, which cannot be used."""
         wrapper = self.wrapper

@@ -170,18 +170,18 @@ def _hooks(session: Any) -> tuple[Any, Any]:
     return session.dispatch.before_commit.listeners, session.dispatch.after_commit.listeners
 
 
-def check_autocommit(db: Driver) -> None:
-    """Raise Misused if Django would not commit a step's `atomic`."""
+def check_autocommit(db: Driver, subject: str = "a step") -> None:
+    """Raise Misused if Django would not commit the `atomic` of a step or a poller."""
     if isinstance(db.orm, Django) and not db.orm.wrapper.get_autocommit():
         text = (
-            "a step commits by itself: call it outside atomic(). A view needs @non_atomic_requests,"
-            " and a test TransactionTestCase or the fixture transactional_db"
+            f"{subject} commits by itself: call it outside atomic(). A view needs"
+            " @non_atomic_requests, and a test TransactionTestCase or the fixture transactional_db"
         )
         raise Misused(text, reason="in-transaction")
 
 
 def transaction(db: Driver) -> AbstractAsyncContextManager[object]:
-    """Return a step's transaction. Django's ORM needs one that Django knows of."""
+    """Return the transaction of a step or a round. Django's ORM needs one that Django knows of."""
     if isinstance(db.orm, Django):
         return awaitable(db.orm.atomic(db, db.after_commit))
     return db.transaction()
