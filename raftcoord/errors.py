@@ -517,7 +517,7 @@ class SessionNeeded(StateError):
 class RingInUse(StateError):
     """The handoff ring has members or awaits acknowledgements, so its keys may still be served.
 
-    Fields: ring, members, waiting.
+    Fields: ring, members, waiting; for a change of settings also settings (those that differ).
     """
 
     slug = "ring-in-use"

@@ -9,11 +9,13 @@ from raftcoord.client.errors import Misused
 from raftcoord.client.locks.closing import CLOSING
 from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.options import check_fields
+from raftcoord.client.rings.tasks import BasePartition
 from raftcoord.errors import Malformed
 
-Guard = BaseGrant | Mapping[str, Any]
-"""A condition for a commit or a write: a `Grant`, or one of the dicts `{lock, token}`,
-`{ring, version}`, `{ring, key, member}` and `{session}`. A write of keys also accepts a `Term`."""
+Guard = BaseGrant | BasePartition | Mapping[str, Any]
+"""A condition for a commit or a write: a `Grant`, a `Partition`, a poller's `Round`, or one of the
+dicts `{lock, token}`, `{ring, version}`, `{ring, key, member}`, `{ring, partition, token}` and
+`{session}`. A write of keys also accepts a `Term`."""
 Guards = Iterable[Guard] | Guard
 
 
@@ -25,7 +27,7 @@ def parse_guards(guards: Guards | None, *, terms: bool = False) -> list[dict[str
     """
     if guards is None:
         return []
-    if isinstance(guards, BaseGrant | Mapping):
+    if isinstance(guards, BaseGrant | BasePartition | Mapping):
         guards = [guards]
     if not isinstance(guards, Iterable):
         raise _not_a_guard(guards)
@@ -42,13 +44,18 @@ def warn_of_none(guards: Guards | None) -> None:
 
 
 def _not_a_guard(guard: object) -> arguments.WrongType:
-    text = f"a guard must be a grant (`with lock as grant`), not {type(guard).__name__}"
-    return arguments.WrongType(text, field="guards", allowed="grants, or the API's guards")
+    kind = type(guard).__name__
+    text = f"a guard must be a grant (`with lock as grant`) or a partition, not {kind}"
+    return arguments.WrongType(
+        text, field="guards", allowed="grants, partitions, or the API's guards"
+    )
 
 
 def _guards(guard: Guard, *, terms: bool) -> list[dict[str, Any]]:
     if isinstance(guard, Mapping):
         return [dict(guard)]
+    if isinstance(guard, BasePartition):
+        return [{"ring": guard.ring, "partition": guard.id, "token": guard.token}]
     if not isinstance(guard, BaseGrant):
         raise _not_a_guard(guard)
     if guard._held.lost == CLOSING:

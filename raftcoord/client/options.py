@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 from collections.abc import Callable, Iterable, Mapping
@@ -25,6 +26,9 @@ Duration = float | timedelta
 """Seconds as a number or a numeric string, or a timedelta."""
 STANDBY: Final = "RAFTCOORD_STANDBY"
 """Environment variable with the default of a client's `standby`."""
+MAX_NAMED: Final = 3
+"""Names of partitions that one warning shows."""
+_log = logging.getLogger("raftcoord.client")
 _encode: Final = msgspec.msgpack.Encoder().encode  # the encoding of the stream
 _DURATIONS: Final = ("delay", "hold_at_least", "max_hold")
 
@@ -396,8 +400,24 @@ def parse_ring_options(options: Mapping[str, Any]) -> dict[str, Any]:
     partitions = fields.get("partitions")
     if isinstance(partitions, Iterable) and not isinstance(partitions, str | bytes):
         fields["partitions"] = [arguments.name("a name in partitions", each) for each in partitions]
+        if padded := sorted(filter(_is_padded, fields["partitions"])):
+            _warn_of_padding(", ".join(map(arguments.shown, padded[:MAX_NAMED])), len(padded))
     check_fields(fields)
     return fields
+
+
+def _is_padded(name: str) -> bool:
+    return name != name.strip() or "\N{BYTE ORDER MARK}" in name
+
+
+@lru_cache(64)  # a program may pass the same list every few seconds
+def _warn_of_padding(examples: str, count: int) -> None:
+    text = (
+        "partitions has names with a byte order mark or with space around them (%d, such as %s);"
+        " they are kept as they are. If that is a mistake, strip them, or read their file with"
+        " encoding='utf-8-sig'"
+    )
+    _log.warning(text, count, examples)
 
 
 def parse_member_options(

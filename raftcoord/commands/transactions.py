@@ -5,7 +5,7 @@ and Lamport, Consensus on Transaction Commit (TODS 2006) §3 for the decision in
 """
 
 from collections.abc import Iterable
-from typing import Annotated, ClassVar, Final, Literal
+from typing import Annotated, Any, ClassVar, Final, Literal
 
 import msgspec
 from msgspec import field
@@ -72,11 +72,12 @@ class Guard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     """Condition that must hold when the commit is decided.
 
     It has `lock` and `token`; `ring` and `version`; `ring`, `key` and `member`; or `session`.
+    The guard on a partition has `ring`, `key` and `token`; see `of_partition`.
 
     Args:
         lock: a lock that must be held with `token`.
-        token: the fencing token of a grant that must still be valid.
-        ring: the ring that `version`, or `key` and `member`, refer to.
+        token: the fencing token of a grant, or of a partition, that must still be valid.
+        ring: the ring that the other fields refer to.
         version: the version that the ring must have.
         key: a key that `member` must own, with no handoff of it pending.
         member: the id of the member that must own `key`.
@@ -91,11 +92,37 @@ class Guard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     member: str | None = None
     session: Number | None = None
 
+    @staticmethod
+    def of_partition(ring: str, partition: int | str, token: int) -> "Guard":
+        """Return the guard that the API calls `{ring, partition, token}`.
+
+        Guards are part of a released row type, which cannot get another field. So `key` holds the
+        partition, as JSON to tell the number 7 from the name "7".
+        """
+        return Guard(ring=ring, key=msgspec.json.encode(partition).decode(), token=token)
+
+    def guarded_partition(self) -> int | str | None:
+        """Return the partition's number or name, or None if this is another kind of guard."""
+        if self.key is None or self.token is None:
+            return None
+        try:
+            return _PARTITION.decode(self.key)
+        except msgspec.DecodeError:
+            return None
+
+    def api_fields(self) -> Any:
+        """Return the guard as the dict that responses and errors show."""
+        if (partition := self.guarded_partition()) is not None:
+            return {"ring": self.ring, "partition": partition, "token": self.token}
+        return msgspec.to_builtins(self)
+
     @property
     def complete(self) -> bool:
         """Whether exactly one of the allowed combinations of fields is set."""
         given = tuple([name for name in self.__struct_fields__ if getattr(self, name) is not None])
-        return given in _GUARDED
+        return given in _GUARDED or (
+            given == ("token", "ring", "key") and self.guarded_partition() is not None
+        )
 
     def needs(self) -> Iterable[Need]:
         """Return the permissions to use the guard: a reply reveals whether it holds."""
@@ -112,6 +139,8 @@ class Guard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
         """Return a human-readable description."""
         if self.lock is not None:
             return f"lock {self.lock} with token {self.token}"
+        if (partition := self.guarded_partition()) is not None:
+            return f"partition {partition!r} of ring {self.ring} with token {self.token}"
         if self.member is not None:
             return f"{self.member} as the owner of {self.key} in ring {self.ring}"
         if self.ring is not None:
@@ -119,6 +148,7 @@ class Guard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
         return f"session {self.session}"
 
 
+_PARTITION: Final[msgspec.json.Decoder[int | str]] = msgspec.json.Decoder(Number | str)
 _GUARDED = frozenset(
     (("lock", "token"), ("ring", "version"), ("ring", "key", "member"), ("session",))
 )
@@ -402,6 +432,8 @@ def _guard_failed(fields: refusals.Fields) -> str:
     guard = fields["guard"]
     if "lock" in guard:
         what = "lock {lock} with token {token}"
+    elif "partition" in guard:
+        what = "partition {partition!r} of ring {ring} with token {token}"
     elif "member" in guard:
         what = "{member} as the owner of {key} in ring {ring}"
     else:
@@ -452,7 +484,8 @@ _SENTENCES: refusals.Sentences = {
     ),
     "malformed:expire": "expire must be positive and at most 86400 seconds",
     "malformed:guard": (
-        "a guard must have (lock, token), (ring, version), (ring, key, member) or (session)"
+        "a guard must have (lock, token), (ring, version), (ring, key, member),"
+        " (ring, partition, token) or (session)"
     ),
     "malformed:guarded-rings": (
         "the guards cover keys of {rings} rings; at most {limit} are allowed"

@@ -12,6 +12,7 @@
 - `since` is the fencing token. It is greater than that of all earlier owners of the segment.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from itertools import product
@@ -20,8 +21,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from raftcoord.commands.versions import PARTITION_GUARDS
 from raftcoord.hashring import HashRing, moved_incrementally, owned
+from raftcoord.hashring.partitions import PartitionRing
 from raftcoord.incremental import Incremental
+from raftcoord.machine.rings.former_tokens import FormerTokens, Loss
 from raftcoord.machine.rings.records import Member
 from raftcoord.machine.rings.segments import (
     BUCKETS,
@@ -126,6 +130,7 @@ class Handoff:
             survives_restore=False,
             cost=cost(300),
         )
+        self.former_tokens = FormerTokens(store, payer)
         self.filled: dict[str, int] = {}
         self.known: dict[str, dict[str, dict[int, int | None]]] = {}
 
@@ -134,6 +139,18 @@ class Handoff:
     def at(self, name: str, position: bytes) -> Segment:
         """Return the segment that contains a position."""
         return self._editor(name).cleaned_at(position)
+
+    def accepts(self, name: str, position: bytes, token: int) -> bool:
+        """Return whether the member that got this token for a position may still be serving it."""
+        part = self.at(name, position)
+        born = part.former or part.owner
+        server = self.incarnations.get((name, born))
+        if server is None or self._sessions.live(server.session) is None:
+            return False
+        if part.former == NO_OWNER and part.since == token:
+            return True
+        # A settled segment may have returned to a member whose earlier task is still ending.
+        return self.former_tokens.has(name, born, position, token)
 
     def frozen(self, name: str) -> SegmentEditor:
         """Return a copy of the ring's current segments, unaffected by later changes."""
@@ -199,12 +216,29 @@ class Handoff:
         # With a new session, the ranges that the member keeps change their owner too.
         if change.id is not None and left and came:
             moves += [(*span, came) for span in owned(change.after, change.id)]
-        yield from self._reassign(name, change.version, moves, left if change.dead else NO_OWNER)
+        dead = left if change.dead else NO_OWNER
+        if self._store.level >= PARTITION_GUARDS and isinstance(change.before, PartitionRing):
+            yield from self._keep_tokens(name, change.version, moves, dead)
+        yield from self._reassign(name, change.version, moves, dead)
         if left and was is not None and was.session is not None:
             if change.dead or not self.incarnations.rows[name, left].waited_for:
                 self._forget(name, left)
             else:
                 self._sessions.add_holding(was.session, ("former", name, left))
+
+    def _keep_tokens(
+        self, name: str, version: int, moves: Iterable[tuple[int, int, int]], dead: int
+    ) -> Incremental[None]:
+        """Record the tokens of the settled segments that `_reassign` will take from a member."""
+        editor = self._editor(name)
+        losses: defaultdict[int, list[Loss]] = defaultdict(list)
+        for start, end, owner in moves:
+            for first, last, part in editor.within(start, end):
+                if part.former == NO_OWNER and part.owner not in (NO_OWNER, owner, dead):
+                    losses[part.owner].append(Loss(first, last, part.since, version))
+            yield
+        for born in sorted(losses):
+            self.former_tokens.add(name, born, losses[born])
 
     def _add_incarnation(self, name: str, member: str, session: int, born: int) -> None:
         if self.known_as(name, member, session) == born:  # it rejoins before acknowledging
@@ -221,6 +255,7 @@ class Handoff:
         """Delete an incarnation that has left and owes no acknowledgement."""
         gone = self.incarnations.rows[name, born]
         self._store.delete(self.incarnations, (name, born))
+        self.former_tokens.forget(name, born)
         self._store.unset(self.known[name][gone.member], gone.session)
         if not any(self.known[name][gone.member].values()):
             self._store.unset(self.known[name], gone.member)
@@ -236,6 +271,7 @@ class Handoff:
             return False
         known = replace(known, released=version)
         self._store.put(self.incarnations, (name, born), known)
+        self.former_tokens.release(name, born, version)
         if not present and not known.waited_for:
             self._sessions.remove_holding(known.session, ("former", name, born))
             self._forget(name, born)

@@ -23,7 +23,7 @@ from raftcoord.hashring import (
     moved_incrementally,
     owned_incrementally,
 )
-from raftcoord.hashring.partitions import Dealt
+from raftcoord.hashring.partitions import Dealt, PartitionId, point_of
 from raftcoord.incremental import Incremental, Shared, finish
 from raftcoord.machine.rings.handoff import Handoff, Incarnation
 from raftcoord.machine.rings.history import (
@@ -281,6 +281,20 @@ class RingReads:
         position = ring.settings.algorithm.locate(key.encode())
         server = self._server(name, self.handoff.at(name, position))
         return None if server is None else server.member
+
+    def has_token(self, name: str, partition: PartitionId, token: int) -> bool:
+        """Return whether the member that got this token for a partition may still be serving it."""
+        partitions = self.layouts.partitions(name)
+        if partitions is None or not self.table.rows[name].settings.handoff:
+            return False
+        if isinstance(partitions, int):
+            if not (isinstance(partition, int) and partition < partitions):
+                return False
+            return self.handoff.accepts(name, point_of(partition, partitions), token)
+        # The name need not be in the list: the task of a removed name writes a last checkpoint too.
+        return isinstance(partition, str) and self.handoff.accepts(
+            name, point_of(partition, len(partitions)), token
+        )
 
     def page(
         self, prefix: str = "", after: str | None = None, limit: int = 100

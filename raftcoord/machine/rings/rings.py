@@ -82,7 +82,7 @@ class Rings(RingReads, Resource):
     def put(self, command: PutRing, envelope: Envelope) -> Incremental[RingChanged]:
         """Create a ring or change its settings."""
         name = command.name
-        settings, partitions = parse_settings(command)
+        settings, partitions = parse_settings(command, self._store.level)
         ring = self.table.get(name)
         self._check_version(name, ring, command.if_version)
         if command.if_exists is True and ring is None:
@@ -322,6 +322,7 @@ class Rings(RingReads, Resource):
             self._restart(name, Ring(settings, version, version, points))
         for incarnation in list(self.handoff.incarnations.rows):
             store.delete(self.handoff.incarnations, incarnation)
+            self.handoff.former_tokens.forget(*incarnation)
 
     def raise_versions(self, lowest: int) -> Incremental[None]:
         """See `Resource`."""

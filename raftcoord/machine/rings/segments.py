@@ -121,6 +121,15 @@ class SegmentEditor:
                 yield None
                 first = end + 1
 
+    def within(self, first: int, last: int) -> Iterator[tuple[bytes, bytes, Segment]]:
+        """Yield (first, last, segment) for the part of each segment that lies in a range."""
+        while first <= last:
+            start = first.to_bytes(self._width)
+            part = self.cleaned_at(start)
+            end = min(part.last, last.to_bytes(self._width))
+            yield start, end, part
+            first = int.from_bytes(end) + 1
+
     def _seen(self, number: int) -> list[Segment] | Segments:
         touched = self._touched.get(number)
         return (self._rows.get((self._name, number)) or ()) if touched is None else touched

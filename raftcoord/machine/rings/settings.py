@@ -4,13 +4,14 @@ from itertools import pairwise
 
 from raftcoord.commands import PutRing, RingBounds
 from raftcoord.commands.refusals import refuse
+from raftcoord.commands.versions import EMPTY_PARTITIONS
 from raftcoord.errors import Malformed
 from raftcoord.hashring import ALGORITHMS, point_count
 from raftcoord.hashring.partitions import PARTITIONS_HASH, Partitions
 from raftcoord.machine.rings.records import Settings
 
 
-def parse_settings(command: PutRing) -> tuple[Settings, Partitions | None]:
+def parse_settings(command: PutRing, level: int) -> tuple[Settings, Partitions | None]:
     """Return the settings and partitions that a command asks for. Raises Malformed."""
     nodes = command.virtual_nodes
     if nodes is not None and not 1 <= nodes <= RingBounds.VIRTUAL_NODES:
@@ -25,10 +26,12 @@ def parse_settings(command: PutRing) -> tuple[Settings, Partitions | None]:
         if getattr(command, field) != getattr(defaults, field):
             raise refuse(Malformed, field=field, reason="partition-settings")
     settings = Settings(virtual_nodes=0, replicas=1, hash=PARTITIONS_HASH, handoff=command.handoff)
-    return settings, _parse_partitions(command, command.partitions)
+    return settings, _parse_partitions(command, command.partitions, level)
 
 
-def _parse_partitions(command: PutRing, partitions: Partitions) -> Partitions:
+def _parse_partitions(command: PutRing, partitions: Partitions, level: int) -> Partitions:
+    if partitions == () and level >= EMPTY_PARTITIONS:
+        return ()
     count = partitions if isinstance(partitions, int) else len(partitions)
     limit = RingBounds.HANDOFF_POINTS if command.handoff else RingBounds.PARTITIONS
     if not 1 <= count <= limit:
@@ -54,6 +57,25 @@ def resets_handoff(before: Settings, settings: Settings) -> bool:
     return (before.handoff or settings.handoff) and before != Settings(
         settings.virtual_nodes, before.replicas, settings.hash, settings.handoff
     )
+
+
+def fixed_differences(
+    command: PutRing, present: Settings, partitions: Partitions | None
+) -> dict[str, tuple[object, object]]:
+    """Return name → (present, requested) for the differing settings that members keep fixed.
+
+    Args:
+        present, partitions: those that the ring has.
+    """
+    values: dict[str, tuple[object, object]] = {"handoff": (present.handoff, command.handoff)}
+    if partitions is None and command.partitions is None:
+        if present.handoff or command.handoff:
+            nodes = command.virtual_nodes or ALGORITHMS[command.hash].virtual_nodes
+            values["hash"] = present.hash, command.hash
+            values["virtual_nodes"] = present.virtual_nodes, nodes
+    elif not (isinstance(partitions, tuple) and isinstance(command.partitions, tuple)):
+        values["partitions"] = partitions, command.partitions
+    return {name: pair for name, pair in values.items() if pair[0] != pair[1]}
 
 
 def member_points(settings: Settings, weight: float) -> int:

@@ -1,7 +1,5 @@
 """Constructors for transaction errors."""
 
-from msgspec import to_builtins
-
 from raftcoord.commands import TransactionBounds
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import (
@@ -45,7 +43,7 @@ def exists(
 
 def already_decided(number: int, record: Transaction) -> TransactionDecided:
     """Return the error for a command that contradicts the decision or comes after it."""
-    fields = {} if record.failed is None else {"guard": to_builtins(record.failed)}
+    fields = {} if record.failed is None else {"guard": record.failed.api_fields()}
     return refuse(
         TransactionDecided,
         id=number,

@@ -10,7 +10,6 @@ never returns, and one that never existed is a mistake.
 from functools import partial
 from typing import Any
 
-from msgspec import to_builtins
 from msgspec.structs import asdict
 
 from raftcoord.commands import (
@@ -94,7 +93,7 @@ class Guards:
             )
         failed = self.failed(guards)
         if failed is not None:
-            raise refuse(GuardFailed, guard=to_builtins(failed), present=self._present(failed))
+            raise refuse(GuardFailed, guard=failed.api_fields(), present=self._present(failed))
 
     def failed(self, guards: tuple[Guard, ...]) -> Guard | None:
         """Return the first guard that fails now, or None."""
@@ -103,6 +102,10 @@ class Guards:
     def _holds(self, guard: Guard) -> bool:
         if guard.lock is not None and guard.token is not None:
             return self._locks.check(guard.lock, guard.token) is not None
+        if guard.ring is not None and guard.token is not None:
+            partition = guard.guarded_partition()
+            assert partition is not None, "the guard is complete"
+            return self._rings.has_token(guard.ring, partition, guard.token)
         if guard.ring is not None and guard.key is not None:
             return self._rings.settled(guard.ring, guard.key) == guard.member
         if guard.ring is not None:
@@ -127,7 +130,7 @@ class Guards:
                     for holder in holders
                 ]
             }
-        if guard.ring is not None and guard.key is not None:
+        if guard.ring is not None and guard.key is not None and guard.token is None:
             return {"member": self._rings.settled(guard.ring, guard.key)}
         if guard.ring is not None:
             return {"version": self._version(guard.ring)}
@@ -136,5 +139,9 @@ class Guards:
 
 def _rings_with_keys(guards: tuple[Guard, ...]) -> list[str]:
     """Return the distinct rings in which the guards look up a key."""
-    rings = [guard.ring for guard in guards if guard.ring is not None and guard.key is not None]
+    rings = [
+        guard.ring
+        for guard in guards
+        if guard.ring is not None and guard.key is not None and guard.token is None
+    ]
     return list(dict.fromkeys(rings))

@@ -83,7 +83,7 @@ def moving(
             "ranges": [move(*one) for one in ranges[:LISTED]],
             "around": around,
         }
-        if ids:
+        if settings.has_partitions:
             view["partitions"] = yield from moving_partitions()
         return view
 

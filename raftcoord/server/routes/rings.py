@@ -23,6 +23,7 @@ from raftcoord.errors import (
     KeyReused,
     Malformed,
     PreconditionFailed,
+    RingInUse,
     UnknownMember,
     UnknownRing,
     VersionConflict,
@@ -30,7 +31,16 @@ from raftcoord.errors import (
 from raftcoord.machine.rings import history
 from raftcoord.machine.rings.layouts import Dealt, Partitions
 from raftcoord.machine.rings.records import Member, MemberView, RingView
-from raftcoord.server.context import AppContext, ListQuery, ReadQuery, page, read_paced, to_response
+from raftcoord.machine.rings.settings import fixed_differences
+from raftcoord.server.context import (
+    AppContext,
+    ListQuery,
+    ReadQuery,
+    page,
+    read_paced,
+    replay_header,
+    to_response,
+)
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.handling import queries
 from raftcoord.server.handling.conditions import Condition, entity_tag, is_cached, is_excluded
@@ -51,18 +61,18 @@ def _check_partitions(field: str, value: Partitions) -> Partitions:
     """Validate the names. The state machine checks the rules that depend on other fields."""
     if isinstance(value, int):
         fields.number(field, value, 1, RingBounds.PARTITIONS)
-    elif 1 <= len(value) <= RingBounds.PARTITIONS:
+    elif len(value) <= RingBounds.PARTITIONS:
         for number, name in enumerate(value):
             fields.name(f"{field}[{number}]", name)
     else:
-        allowed = f"1 to {RingBounds.PARTITIONS} names"
+        allowed = f"up to {RingBounds.PARTITIONS} names"
         text = f"{field} has {len(value)} names; allowed: {allowed}"
         raise Malformed(text, field=field, limit=RingBounds.PARTITIONS, allowed=allowed)
     return value
 
 
 _PARTITIONS = Allowed(
-    f"a whole number or a list of names, 1 to {RingBounds.PARTITIONS}", _check_partitions
+    f"a whole number from 1 or a list of names, up to {RingBounds.PARTITIONS}", _check_partitions
 )
 
 
@@ -79,6 +89,7 @@ class _Put(Fields):
             must acknowledge the keys that they lose.
         partitions: a number of equal partitions, or their names; at most 1,024 with `handoff`. The
             cluster deals them out evenly. Omit `virtual_nodes`, `replicas` and `hash` with it.
+            The list of names may be empty.
     """
 
     virtual_nodes: Annotated[int | None, fields.count(RingBounds.VIRTUAL_NODES)] = None
@@ -301,8 +312,38 @@ def _tag(version: int) -> bytes:
 def _changed(
     context: AppContext, request: Request, command: Command, result: CommandResult
 ) -> Response:
+    if isinstance(result.reply, RingInUse) and isinstance(command, PutRing):
+        error = _name_settings(context, command, result.reply)
+        return problem(error, result.revision, headers=replay_header(result))
     tag = _tag(result.reply.version) if isinstance(result.reply, RingChanged) else b""
     return to_response(result, _change_view, tag)
+
+
+def _name_settings(context: AppContext, command: PutRing, error: RingInUse) -> RingInUse:
+    """Return the error with the settings that differ from those of the ring.
+
+    The stored error lacks them, and its fields are frozen in the released feature levels.
+    """
+    rings, name = context.machine.rings, command.name
+    ring = rings.table.get(name)
+    found = ring and fixed_differences(command, ring.settings, rings.layouts.partitions(name))
+    if not found:  # the ring has changed since the command was rejected
+        text = f"ring {name} had other settings, and was in use; read it again and retry"
+        return RingInUse(text, **error.fields, settings=[])
+    changes = " and ".join(
+        f"{setting} from {_shown(present)} to {_shown(requested)}"
+        for setting, (present, requested) in found.items()
+    )
+    text = (
+        f"this request would change {changes}, which ring {name} does not allow while it has"
+        f" members or waits for a former one; pass the ring's present {' and '.join(found)} (an"
+        " omitted setting is reset to its default), or use a new ring"
+    )
+    return RingInUse(text, **error.fields, settings=list(found))
+
+
+def _shown(setting: object) -> str:
+    return "a list of names" if isinstance(setting, tuple) else str(setting).lower()
 
 
 def _change_view(reply: RingChanged) -> schemas.RingChanged:

@@ -3,7 +3,8 @@
 from typing import Annotated, NotRequired, TypedDict
 
 from raftcoord import results
-from raftcoord.commands import Guard, TransactionState, Undo, Vote
+from raftcoord.commands import TransactionState, Undo, Vote
+from raftcoord.server.handling.guards import Guard
 from raftcoord.server.schemas.common import Next
 from raftcoord.validation.meanings import means
 

@@ -168,7 +168,6 @@ def test_name_that_returns_waits_for_the_member_that_had_it():
     ("settings", "message"),
     [
         ({"partitions": 0}, "0 partitions"),
-        ({"partitions": ()}, "0 partitions"),
         ({"partitions": 4_097}, "4097 partitions"),
         ({"partitions": 1_025, "handoff": True}, "1024 with handoff"),
         ({"partitions": ("a", "b", "a")}, "'a' twice"),
@@ -202,7 +201,7 @@ def test_number_and_kind_change_only_without_members(before, after):
     assert finish(plan.ranges).length == 1 << 128
 
 
-@pytest.mark.parametrize(("partitions", "level"), [(None, 2), (8, 8), ((), 8), (TENANTS, 8)])
+@pytest.mark.parametrize(("partitions", "level"), [(None, 2), (8, 8), ((), 9), (TENANTS, 8)])
 def test_only_partitions_need_level_8(partitions, level):
     command = c.PutRing("r", handoff=True, partitions=partitions)
     assert c.LEVELS.since(command, c.LEVELS.version(command, 7)) == level

@@ -43,7 +43,6 @@ async def test_ring_lists_each_member_s_partitions() -> None:
 @pytest.mark.parametrize(
     ("partitions", "message"),
     [
-        ([], "partitions has 0 names"),
         (["a", ""], "partitions[1] is empty"),
         (["a", "a"], "'a' twice"),
         ([str(number) for number in range(4_097)], "partitions has 4097 names"),

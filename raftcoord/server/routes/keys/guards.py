@@ -7,10 +7,10 @@ from typing import Annotated, get_args
 
 from msgspec.structs import asdict, replace
 
-from raftcoord.commands import Guard
+from raftcoord import commands
 from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.errors import GuardFailed, Malformed
-from raftcoord.server.handling.guards import Guards
+from raftcoord.server.handling.guards import Guard, Guards
 from raftcoord.validation import fields
 from raftcoord.validation.meanings import means
 
@@ -28,7 +28,7 @@ class KeyGuard(Guard, frozen=True):
     election: str | None = None
 
 
-def _check(field: str, given: tuple[KeyGuard, ...]) -> tuple[Guard, ...]:
+def _check(field: str, given: tuple[KeyGuard, ...]) -> tuple[commands.Guard, ...]:
     assert _SHARED.check is not None
     checked = _SHARED.check(field, tuple([_as_lock(field, guard) for guard in given]))
     return tuple(

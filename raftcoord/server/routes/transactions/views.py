@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from msgspec import json, to_builtins
+from msgspec import json
 
 from raftcoord import results
 from raftcoord.commands import (
@@ -61,7 +61,7 @@ def decided(reply: TransactionAnswer) -> schemas.Decided:
     if reply.reason is not None:
         response["reason"] = reply.reason
     if reply.guard is not None:
-        response["guard"] = to_builtins(reply.guard)
+        response["guard"] = reply.guard.api_fields()
     return response
 
 
@@ -145,10 +145,11 @@ def view_of(
     for field in ("reason", "key", "session", "meta", "ask", "uid", "step"):
         if (value := getattr(transaction, field)) is not None:
             view[field] = value
-    guards = [one for one in to_builtins(transaction.guards) if may_read(context, caller, one)]
+    shown = [guard.api_fields() for guard in transaction.guards]
+    guards = [one for one in shown if may_read(context, caller, one)]
     if guards:
         view["guards"] = guards
-    if transaction.guard is not None and (failed := to_builtins(transaction.guard)) in guards:
+    if transaction.guard is not None and (failed := transaction.guard.api_fields()) in guards:
         view["guard"] = failed
     if transaction.expires_in is not None:
         view["expires_in"] = seconds_left(context, transaction.expires_in)
