@@ -155,6 +155,14 @@ groups:
           summary: "No worker has taken a due run of a saga for health.max_step_age."
           what_to_do: "`raftcoord cluster show` names the saga. Start `raftcoord worker` for it, or check the log of its workers."
 
+      - alert: RaftcoordPollerFailing
+        expr: max by (job, poller, kind) (raftcoord_poller_faults and ignoring (poller, kind) raftcoord_ready == 1) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "A poller has reported {{ $labels.kind }} for 5 minutes{{ with $labels.poller }}: {{ . }}{{ end }}."
+          what_to_do: "`raftcoord ring members POLLER` shows each worker's last error, and the worker's log has the traceback. The console's list of rings marks the failing pollers."
+
       - alert: RaftcoordTransactionsStuck
         expr: max by (job) (raftcoord_transaction_age_seconds{state="committed"}) > 1800
         labels: {severity: ticket}

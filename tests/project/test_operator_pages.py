@@ -49,6 +49,8 @@ def test_the_procedures_work_host_by_host(tmp_path: Path) -> None:
         run_program_of_two_teams(site)
         with site.client() as client:
             client.keys.put("before-backup", 1)
+            client.ring("tenants").configure(partitions=4)
+        site.follow("operate/runbooks.md", "Repair a poller")
         schedule_backups(site)
         for pattern in ("secret", "*.credential", "backup.env"):
             modes = {stat.S_IMODE(file.stat().st_mode) for file in site.files.glob(pattern)}

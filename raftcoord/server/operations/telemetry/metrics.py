@@ -2,6 +2,7 @@
 
 This module keeps no state. Each scrape reads values that the node's components maintain anyway.
 Only owed handoffs, failing callbacks and stalled runs are counted by a scan; see `backlog`.
+So are the faults of pollers; see `pollers`.
 """
 
 import time
@@ -15,7 +16,7 @@ from prometheus_client import ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
-from raftcoord.commands import BUDGETED, TransactionBounds
+from raftcoord.commands import BUDGETED, Need, TransactionBounds
 from raftcoord.consensus.status import NodeStatus
 from raftcoord.consensus.timing import BOUNDS, Timing
 from raftcoord.incremental import Incremental
@@ -47,6 +48,7 @@ from raftcoord.server.operations.health.sagas import StalledRuns
 from raftcoord.server.operations.health_problems import PROBLEMS, HealthProblem
 from raftcoord.server.operations.leader.members import members_of
 from raftcoord.server.operations.output.stderr import log_writer
+from raftcoord.server.operations.telemetry.pollers import MAX_NAMED, Faults, poller_faults
 from raftcoord.server.operations.telemetry.request_metrics import RequestMetrics
 
 Metric = CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily
@@ -84,10 +86,23 @@ class MetricSources(HealthSources, Protocol):
     def callback_attempts(self) -> Mapping[tuple[str, str], int]: ...
 
 
-async def render(context: MetricSources) -> bytes:
-    """Return all metrics in the Prometheus text format."""
+async def render(context: MetricSources, caller: str | None = None) -> bytes:
+    """Return all metrics in the Prometheus text format.
+
+    Args:
+        caller: the identity whose permissions decide which pollers are named. With access control,
+            None names no poller.
+    """
+
+    def may_name(ring: str) -> bool:
+        access = context.machine.access
+        if not access.begun:
+            return True
+        return caller is not None and access.allows(caller, Need("read", "rings", ring))
+
+    faults = await poller_faults(context.machine, context.pacer, may_name)
     backlog = await context.surveyor.survey(context.gateway, context.health)
-    metrics = [*_NodeCollector(context, backlog).collect(), *_PROCESS.collect()]
+    metrics = [*_NodeCollector(context, backlog).collect(), _pollers(faults), *_PROCESS.collect()]
     return await context.pacer.run(_as_text(metrics))
 
 
@@ -390,6 +405,20 @@ def _handoffs(handoffs: Handoffs) -> Iterator[Metric]:
     age = handoffs.oldest[0].seconds if handoffs.oldest else 0
     yield _gauge("handoffs_owed", "Ring members yet to acknowledge a handoff", handoffs.owed)
     yield _gauge("handoff_age_seconds", "Age of the oldest unacknowledged handoff", age)
+
+
+def _pollers(faults: Mapping[str, Faults]) -> Metric:
+    gauge = GaugeMetricFamily(
+        "raftcoord_poller_faults",
+        "The `failing_keys`, `overdue_keys` and `failing_listings` that the workers of a `Poller`"
+        f" report. At most {MAX_NAMED} pollers with faults are named; an empty `poller` has the sum"
+        " of the others",
+        labels=("poller", "kind"),
+    )
+    for poller, counts in faults.items():
+        for kind, count in counts._asdict().items():
+            gauge.add_metric((poller, kind), count)
+    return gauge
 
 
 def _maintenance(context: MetricSources) -> Iterator[Metric]:
