@@ -41,17 +41,20 @@ def show_members(
     members: list[_Record],
     moving: list[_Record],
     as_json: bool,
-    columns: Mapping[str, Callable[[Any], object]],
+    *,
+    first: Mapping[str, Callable[[Any], object]],
+    last: Mapping[str, Callable[[Any], object]],
 ) -> None:
     """Print the members with their partitions, and the partitions that are moving.
 
     Args:
         moving: the field `moving.partitions` of the ring's shares.
-        columns: those that the members of every ring have.
+        first: the columns before those of the partitions.
+        last: the columns after them.
     """
     if as_json:
         _add_moves(members, moving)
-    show(members, as_json, {**columns, **_LISTING})
+    show(members, as_json, {**first, **_LISTING, **last})
     if moving and not as_json:
         by_ends: defaultdict[tuple[str, str | None], list[PartitionId]] = defaultdict(list)
         for move in moving:

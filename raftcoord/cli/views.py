@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import click
 
-from raftcoord.cli import partitions
+from raftcoord.cli import partitions, pollers
 from raftcoord.cli.common import (
     AS_JSON,
     echo,
@@ -121,17 +121,21 @@ def members(client: Client, name: str, as_json: bool) -> None:
     A second table has the partitions that are moving: they wait until their previous owner has
     stopped serving them. The tables shorten long lists. With --json, each member has all its
     `partitions`, and in `moving` all that move from it or to it.
+
+    The workers of a poller also show their number of keys, how many of those are failing or
+    overdue, whether their listing fails, and their last error. With --json, that is `meta.poller`.
     """
     target = f"/v1/rings/{quote(name, safe='')}"
     found = get(client, target)
     fields = ("id", "weight", "state", "zone", "address", "session")
     columns = {field: getter(field) for field in fields}
+    status = pollers.columns_for(found["members"])
     if "partitions" in found:
         shares = get(client, f"{target}/shares") if found["handoff"] else None
         moving = getter("moving", "partitions")(shares) or []
-        partitions.show_members(found["members"], moving, as_json, columns)
+        partitions.show_members(found["members"], moving, as_json, first=columns, last=status)
     else:
-        show(found["members"], as_json, columns)
+        show(found["members"], as_json, {**columns, **status})
 
 
 @ring.command("get")
