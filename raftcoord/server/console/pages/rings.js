@@ -12,8 +12,9 @@ import { number, percent, say, t } from "../texts.js";
 import { circle, hue, movedShare } from "./circle.js";
 import { handoff } from "./handoff.js";
 import { asShares, countOf, listOf, movedCount } from "./partitions.js";
+import { brief, poller, totalsOf } from "./pollers.js";
 
-/** Rings per page; each costs a request for its shares. */
+/** Rings per page; each new version costs a request for its shares, and one for its members. */
 const SIZE = 20;
 const MEMBERS = 12;
 
@@ -32,6 +33,21 @@ function forgotten(error) {
   throw error;
 }
 
+/** Return a ring's row: its shares, and in `totals` the status of its poller, or null. */
+async function rowOf(ring, known) {
+  const shares = await sharesOf(ring, known);
+  if (known?.version === shares.version) return { ...shares, totals: known.totals };
+  return { ...shares, totals: totalsOf(await look(path("rings", ring.name))) };
+}
+
+const COLUMNS = [
+  { name: "ring", kind: "main", cell: ({ name }) => shortLink("rings", name) },
+  { name: "unowned", cell: unowned },
+  { name: "active-members", kind: "number", cell: ({ members }) => number(members.length) },
+  { name: "key-version", kind: "number tablet", cell: ({ version }) => String(version) },
+];
+const POLLER_COLUMN = { name: "poller", kind: "text", cell: ({ totals }) => brief(totals) };
+
 export const list = new List("rings", {
   named: true,
   size: SIZE,
@@ -41,16 +57,14 @@ export const list = new List("rings", {
     return emptyState(t("no-rings"), join);
   },
   async extend(rings) {
-    const known = new Map(list.loaded?.entries?.map((shares) => [shares.name, shares]));
-    const reads = rings.map((ring) => sharesOf(ring, known.get(ring.name)).catch(forgotten));
-    return (await Promise.all(reads)).filter(Boolean);
+    const known = new Map(list.loaded?.entries?.map((row) => [row.name, row]));
+    const reads = rings.map((ring) => rowOf(ring, known.get(ring.name)).catch(forgotten));
+    const rows = (await Promise.all(reads)).filter(Boolean);
+    const [name, ...rest] = COLUMNS;
+    list.columns = rows.some(({ totals }) => totals) ? [name, POLLER_COLUMN, ...rest] : COLUMNS;
+    return rows;
   },
-  columns: [
-    { name: "ring", kind: "main", cell: ({ name }) => shortLink("rings", name) },
-    { name: "unowned", cell: unowned },
-    { name: "active-members", kind: "number", cell: ({ members }) => number(members.length) },
-    { name: "key-version", kind: "number tablet", cell: ({ version }) => String(version) },
-  ],
+  columns: COLUMNS,
 });
 
 function unowned({ members, moving }) {
@@ -77,6 +91,7 @@ export const detail = new Detail("rings", {
     }),
     !found.now.members.length && h("p", { class: "note warn" }, t("no-active-member")),
     found.now.moving && handoff(found.now.moving, read),
+    poller(found.ring),
     section("members", h("div", { class: "ring" }, drawing(found), members(found))),
   ],
 });

@@ -1,0 +1,74 @@
+"""The status of a poller's workers, in the list of rings and on the page of a ring."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from playwright.sync_api import expect
+
+from raftcoord.testing import MemoryCluster
+from tests.console.helpers import HOSTILE, Caller, Open, check_layout, visit
+from tests.poller_statuses import FAILING, HEALTHY, INVALID, NO_STATUS, UNLISTED
+
+
+@pytest.fixture
+def cluster() -> Iterator[MemoryCluster]:
+    with MemoryCluster() as made:
+        yield made
+
+
+def publish(cluster: MemoryCluster, ring: str, member: str, status: Any) -> None:
+    Caller(cluster)("PUT", "rings", ring, "members", member, body={"meta": {"poller": status}})
+
+
+def test_list_shows_the_gravest_fault_and_reads_each_version_once(
+    window: Open, cluster: MemoryCluster
+) -> None:
+    for number, status in enumerate(NO_STATUS):
+        publish(cluster, "cache", str(number), status)
+    opened = window()
+    page = visit(opened, cluster, "rings")
+    expect(page.get_by_role("row", name="cache")).to_be_visible()
+    cells = page.locator("[data-label=Poller]")
+    expect(cells).to_have_count(0)
+    publish(cluster, "tenants", "a", HEALTHY)
+    for status, text in (
+        (HEALTHY | {"overdue": 2}, "2 overdue"),
+        (FAILING, "3 failing"),
+        (HEALTHY, "80 keys"),
+        (UNLISTED, "listing fails"),
+    ):
+        publish(cluster, "tenants", "b", status)
+        expect(cells).to_have_text(["–", text])
+    assert sum(each.url.split("?")[0].endswith("/rings/cache") for each in opened.requests) == 1
+    check_layout(page)
+
+
+@pytest.mark.parametrize(
+    ("locale", "title", "fails"),
+    [("en-US", "Poller", "listing fails"), ("zh-CN", "轮询器", "无法列出键")],
+)
+def test_page_lists_the_failing_workers_first(
+    window: Open, cluster: MemoryCluster, locale: str, title: str, fails: str
+) -> None:
+    publish(cluster, "tenants", "a", HEALTHY)
+    publish(cluster, "tenants", "b", FAILING | {"error": HOSTILE.ljust(3_000, "x")})
+    publish(cluster, "tenants", "c", UNLISTED)
+    page = visit(window(locale=locale), cluster, "rings/tenants")
+    error = HOSTILE.ljust(200, "x").replace("\u202e", "\\u202e")
+    expect(page.get_by_role("table", name=title).locator("td")).to_have_text(
+        [
+            *("c", "0", "0", "0", f"{fails} listing: OSError: down"),
+            *("b", "30", "3", "1", error),
+            *("a", "40", "0", "0", ""),
+        ]
+    )
+    check_layout(page)
+
+
+def test_invalid_statuses_count_as_absent(window: Open, cluster: MemoryCluster) -> None:
+    for number, status in enumerate([*INVALID, *NO_STATUS]):
+        publish(cluster, "tenants", f"{number:02}", status)
+    page = visit(window(), cluster, "rings/tenants")
+    cells = page.get_by_role("table", name="Poller").locator("td:not(.main)")
+    expect(cells).to_have_text(["0", "0", "0", ""] * len(INVALID))
