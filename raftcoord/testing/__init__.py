@@ -5,6 +5,7 @@ clock. For pytest, use the fixtures `raftcoord_cluster` and `raftcoord_client`.
 
 - `cluster`: `MemoryCluster`.
 - `plugin`: the pytest fixtures and settings.
+- `worker_pass`: the function of the fixture `raftcoord_work`.
 - `one_cluster`: the cluster of a whole test run.
 - `rising_tokens`: clusters whose tokens exceed those of earlier tests.
 - `server`, `node`: the in-memory server and its stand-in for Raft.

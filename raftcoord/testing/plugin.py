@@ -108,16 +108,21 @@ def raftcoord_work(
 ) -> Iterator[Callable[..., Any]]:
     """Provide a function that does one pass of `raftcoord worker`, as in `raftcoord_work(order)`.
 
-    It takes `Saga`s, and relays the outboxes of their `db=` functions and of each further
-    `sql.Database` among its arguments. With `relay=False`, it relays only the latter. It then
-    attempts each unfinished run once, one run at a time. A function that fails is logged, and the
-    next call retries it. In an asynchronous test, await the call.
+    It takes `Saga`s and `Poller`s. In an asynchronous test, await the call. The pass:
+
+    1. does one round for each key of the pollers, one at a time. The rounds are not fenced, so the
+       database may persist between tests. An error of a `keys` function is raised.
+    2. relays the outbox of each `db=`, and of each further `sql.Database` among the arguments. With
+       `relay=False`, it relays only the latter. It skips a poller's `db=` that cannot be relayed.
+    3. attempts each unfinished run once, one at a time, also one that a round has just started.
+
+    A round or a saga's function that fails is logged, and the next call retries it.
 
     With `raftcoord_one_cluster`, it first forgets the runs of these sagas that earlier tests have
     left unfinished. It does relay the rows that earlier tests have left in an outbox.
     """
-    from raftcoord.testing.saga_work import SagaWork
+    from raftcoord.testing.worker_pass import WorkerPass
 
     earlier = request.node.stash.get(_EARLIER_TRANSACTIONS, 0)
-    with closing(SagaWork(raftcoord_cluster, raftcoord_client, last_earlier=earlier)) as work:
+    with closing(WorkerPass(raftcoord_cluster, raftcoord_client, last_earlier=earlier)) as work:
         yield work

@@ -120,6 +120,37 @@ def test_without_real_commits(db, raftcoord_work):
     with pytest.raises(Misused):
         raftcoord_work(SAGAS["plain"])
 """
+POLLER_TESTS = """
+import pytest
+from django.db.models import F
+from raftcoord import Poller
+from shop.models import Order, Part
+from shop.sagas import SAGAS, place, shop
+
+pollers = Poller("parts", pause=60, db=shop)
+pollers.keys(lambda: Part.objects.values_list("pk", flat=True))
+
+@pollers.poll
+def restock(part):
+    Part.objects.filter(pk=part.key).update(pieces=F("pieces") + 1)
+    place(SAGAS["plain"], Part.objects.get(pk=part.key))
+
+@pytest.fixture
+def restocked(transactional_db):
+    # Fixed keys, which a fence would remember from the last test.
+    Part.objects.bulk_create(Part(pk=1000 + number, pieces=0) for number in range(3))
+    yield
+    assert list(Order.objects.values_list("state", flat=True)) == ["shipped"] * 6
+
+def test_plain(restocked, raftcoord_work):
+    for _ in range(2):
+        raftcoord_work(SAGAS["plain"], pollers)
+
+@pytest.mark.asyncio
+async def test_asynchronous(restocked, raftcoord_work):
+    for _ in range(2):
+        await raftcoord_work(SAGAS["plain"], pollers)
+"""
 CONCURRENCY_TEST = """
 import threading
 from django.db import connection
@@ -212,6 +243,7 @@ def django_project(tmp_path: Path) -> Path:
         "shop/models.py": MODELS,
         "shop/sagas.py": SAGAS,
         "test_concurrency.py": CONCURRENCY_TEST,
+        "test_pollers.py": POLLER_TESTS,
         "test_shop.py": DJANGO_TESTS,
     }
     (tmp_path / "shop").mkdir()
@@ -222,7 +254,7 @@ def django_project(tmp_path: Path) -> Path:
 
 def test_django_on_sqlite_in_memory(django_project: Path, variables: dict[str, str]) -> None:
     options = "-o", "raftcoord_one_cluster=false"
-    assert "6 passed in" in run_pytest(
+    assert "8 passed in" in run_pytest(
         django_project, *PLUGINS, *options, ENGINE="sqlite3", **variables
     )
 
@@ -233,7 +265,7 @@ def test_django_on_postgresql_passes_twice_and_can_drop_its_database(
     # pytest-django only warns if a connection is left open, which "passed in" rules out.
     for options in ["--reuse-db"], ["--reuse-db"], []:
         output = run_pytest(django_project, *PLUGINS, *options, ENGINE="postgresql", **variables)
-        assert "6 passed in" in output, output
+        assert "8 passed in" in output, output
 
 
 def test_asynchronous_sessionmaker_under_anyio(tmp_path: Path, variables: dict[str, str]) -> None:
