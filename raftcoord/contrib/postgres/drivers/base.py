@@ -29,7 +29,8 @@ from raftcoord.contrib.sql.orms.wrappers import kind_of
 from raftcoord.errors import Malformed
 
 SERIALIZATION_FAILURE: Final = "40001"
-_IN_FAILED_TRANSACTION: Final = "25P02"
+_TRANSACTION_ENDED: Final = "25P01", "25P02", "3B001"
+"""No transaction, a failed one, and a missing savepoint, such as that of a SQLAlchemy session."""
 REPLICATION_WAIT: Final = "SyncRepWaitForLSN"
 """The server function that warns of a cancelled wait for a standby, in any language of messages."""
 
@@ -253,15 +254,14 @@ class Postgres(Driver):
         try:
             with self.orm.forbid_ending(self.ends_itself):
                 yield
+            # In a failed transaction, this raises, whereas COMMIT would roll back in silence.
+            is_open = await self.has_rows(_IS_ROUND_OPEN)
         except rollback as error:  # psycopg's transaction would swallow it
             raise Misused(self.ends_itself, reason="ended") from error
-        # In a failed transaction, COMMIT would roll back in silence.
-        try:
-            is_open = await self.has_rows(_IS_ROUND_OPEN)
         except Exception as error:
-            if sqlstate(error) != _IN_FAILED_TRANSACTION:
-                raise
-            is_open = False
+            if sqlstate(error.__cause__ or error) in _TRANSACTION_ENDED:
+                raise round_ended() from error
+            raise
         if not is_open:
             raise round_ended()
 

@@ -57,7 +57,7 @@ def unusable(reason: str) -> Misused:
 def round_ended() -> Misused:
     """Return the error for a `Poller`'s function that has returned without its transaction."""
     text = (
-        "the poller's transaction was ended inside its function, and later statements had no fence."
+        "the poller's transaction was ended or aborted inside its function, and its fence with it."
         " Do not commit or roll back there, and on MySQL do not change the schema. Let a database"
         " error propagate, or catch it around a savepoint"
     )

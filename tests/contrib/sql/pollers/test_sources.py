@@ -2,8 +2,6 @@
 
 from contextlib import AsyncExitStack
 
-import pytest
-
 from raftcoord.client.pollers.poller import Poller
 from raftcoord.contrib import sql
 from raftcoord.coroutines import complete
