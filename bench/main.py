@@ -14,6 +14,7 @@ from types import FrameType
 from bench.cost.record import RECORDED, check, record
 from bench.errors import BenchError
 from bench.folders import DATA, data_folder
+from bench.pollers import report as pollers
 from bench.report import manual
 from bench.report import results as files
 from bench.report.changes import changes
@@ -42,6 +43,8 @@ MANUAL = Plan(seconds=10, repeat=3, minutes=math.inf)
 NAMES = {**ALL, "stages": STAGES}
 ALIASES = {"variants": "locks"}
 """Former scenario → the one that reports its main figure."""
+SEPARATE = {"partitions": partitions.run, "workers": workers.run, "pollers": pollers.run}
+"""Option → the benchmark that it runs instead of the scenarios."""
 
 
 def main(argv: list[str]) -> int:
@@ -75,9 +78,8 @@ def _go(options: argparse.Namespace) -> int:
         smoke_partitions(options.data, _say)
         smoke_workers(options.data, _say)
         return status
-    if options.partitions or options.workers:
-        run = partitions.run if options.partitions else workers.run
-        return run(options.data, options.report, _say)
+    if selected := [run for option, run in SEPARATE.items() if getattr(options, option)]:
+        return selected[0](options.data, options.report, _say)
     if options.stalls:
         found = stalls(options.data, _say, is_short=options.quick, only=options.only or ())
         return report(found)
@@ -217,6 +219,11 @@ def _parser() -> argparse.ArgumentParser:
         "--workers",
         action="store_true",
         help="measure a saga's worker beside DBOS, with a small and a large backlog",
+    )
+    parser.add_argument(
+        "--pollers",
+        action="store_true",
+        help="measure three workers of a poller with few and many keys, and their deployment",
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="file for the results")
     parser.add_argument(

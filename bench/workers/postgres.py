@@ -39,7 +39,7 @@ def serving(folder: Path) -> Iterator[Server]:
     """Run a new server with its data below `folder`. Raises BenchError."""
     found = programs()
     if found is None:
-        raise BenchError("DBOS needs PostgreSQL: apt-get install postgresql")
+        raise BenchError("this benchmark needs PostgreSQL: apt-get install postgresql")
     data = folder / "postgres"
     data.mkdir()
     as_user: list[str] = []
