@@ -117,7 +117,7 @@ def _peer(peer: PeerStatus) -> schemas.Peer:
 
 async def get_metrics(context: AppContext, request: Request) -> Response:
     """Get this node's metrics in the Prometheus text format."""
-    text = await render(context)
+    text = await render(context, request.caller.identity)
     return Response(text, headers=NO_STORE, media=metrics_type(request.headers))
 
 

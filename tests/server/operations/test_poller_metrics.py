@@ -81,8 +81,8 @@ async def test_poller_is_named_only_to_a_caller_that_may_read_its_ring() -> None
         await server.request("PUT", "/v1/identities/monitor", {"roles": ["monitor"]}, admin)
         made = await server.request("POST", "/v1/identities/monitor/credentials", {}, admin)
         monitor = {"Authorization": f"Bearer {made.json()['credential']}"}
-        assert b"secret" not in (await server.get("/metrics", monitor)).body
-        text = await metrics.render(server.context, "monitor")
+        text = (await server.get("/metrics", monitor)).body
+        assert b"secret" not in text
         anonymous = await metrics.render(server.context)
     assert b'{kind="failing_keys",poller="shop/tenants"} 3.0' in text
     assert b'{kind="failing_keys",poller=""} 3.0' in text
