@@ -99,3 +99,86 @@ async def test_member_watch_sends_new_names_although_no_range_moves() -> None:
         message = await update(watcher)
         assert (message["partitions"], message["partition_count"]) == (NAMES, 4)
         assert message["lost"] == message["gained"] == []
+
+
+@pytest.mark.parametrize("handoff", [False, True])
+@in_loop
+async def test_ring_with_an_empty_list_has_no_owners(handoff) -> None:
+    async with served() as server:
+        await server.put(RING, {"partitions": [], "handoff": handoff})
+        await join(server, "a")
+        whole, own = await watching(server), await watching(server, "a")
+        for names in [], NAMES, []:
+            await server.put(RING, {"partitions": names, "handoff": handoff})
+            assert (await update(whole))["partitions"] == (await update(own))["partitions"] == names
+        assert await dealt(server) == {"a": []}
+        assert (await server.get(f"{RING}/lookup?key=acme&n=2")).json()["members"] == []
+        assert (await server.get(f"{RING}/ranges?member=a")).json()["ranges"] == []
+        shares = (await server.get(f"{RING}/shares")).json()
+        if handoff:
+            assert (shares["moving"]["partitions"], shares["moving"]["share"]) == ([], 1)
+        else:
+            spread = await server.post(f"{RING}/lookup", {"keys": ["acme"], "loads": {}})
+            assert spread.json()["members"] == {"acme": []}
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "change"),
+    [
+        ({"partitions": ["a"], "handoff": True}, {"partitions": NAMES}, "handoff from true to"),
+        ({"partitions": 4}, {"partitions": 5}, "partitions from 4 to 5"),
+        ({"partitions": []}, {}, "partitions from a list of names to none"),
+        ({"handoff": True, "hash": "xxh64"}, {"handoff": True}, "hash from xxh64 to md5"),
+    ],
+)
+@in_loop
+async def test_rejected_change_names_the_setting(before, after, change) -> None:
+    async with served() as server:
+        await server.put(RING, before)
+        await join(server, "a")
+        error = (await server.put(RING, after)).json()
+        assert (error["type"], error["members"]) == ("ring-in-use", 1)
+        assert error["settings"] == change.split()[:1]
+        assert change in error["detail"]
+        assert "remove" not in error["detail"]
+
+
+@pytest.mark.parametrize(("partitions", "partition"), [(1, 0), (["0"], "0")])
+@in_loop
+async def test_responses_show_a_partition_s_guard_as_it_was_given(partitions, partition) -> None:
+    async with served() as server:
+        await server.put(RING, {"partitions": partitions, "handoff": True})
+        session = await join(server, "a")
+        guard = {"ring": RING.rpartition("/")[2], "partition": partition, "token": 2}
+        write = {"value": 1, "guards": [guard]}
+        assert (await server.put("/v1/keys/checkpoint", write)).status == 200
+        begin = {"participants": ["p"], "votes": {"p": "commit"}, "timeout": 60, "guards": [guard]}
+        begun = (await server.post("/v1/transactions", begin)).json()
+        await server.delete(f"/v1/sessions/{session}")
+        for response in (
+            await server.put("/v1/keys/checkpoint", write),
+            await server.post("/v1/transactions", begin),
+            await server.post(f"/v1/transactions/{begun['id']}/commit", {}),
+        ):
+            assert (response.status, response.json()["guard"]) == (409, guard)
+        found = (await server.get(f"/v1/transactions/{begun['id']}")).json()
+        assert (found["guards"], found["guard"]) == ([guard], guard)
+
+
+@pytest.mark.parametrize(
+    "guard",
+    [
+        {"ring": "r", "partition": 0},
+        {"partition": 0, "token": 1},
+        {"ring": "r", "partition": -1, "token": 1},
+        {"ring": "r", "partition": "", "token": 1},
+        {"ring": "r", "partition": 0, "token": 1, "member": "a"},
+        {"ring": "r", "key": "0", "token": 1},
+    ],
+    ids=str,
+)
+@in_loop
+async def test_incomplete_guard_on_a_partition_is_malformed(guard) -> None:
+    async with served() as server:
+        response = await server.put("/v1/keys/checkpoint", {"value": 1, "guards": [guard]})
+        assert (response.status, response.json()["type"]) == (400, "malformed")
