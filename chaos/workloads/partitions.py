@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Any
 
+from chaos.checkers.resources.keys import ROOT
+from chaos.checkers.resources.rings.dealing import number_of
 from chaos.checkers.resources.rings.partitions import DEALT
 from chaos.history import Operation
 from chaos.workloads.driver.caller import Caller
@@ -15,6 +18,8 @@ NUMBERS = {PLAIN_RING: (12, 40), HANDOFF_RING: (7, 12)}
 NAMES = tuple(f"tenant-{number}" for number in range(12))
 WEIGHTS = (0.5, 1.0, 1.0, 1.0, 2.0, 3.0)
 TTL = 3.0
+CHECKPOINT = ROOT + "checkpoint"
+KEPT_GUARDS = 4
 
 
 class Partitions(SessionWorkload):
@@ -22,6 +27,7 @@ class Partitions(SessionWorkload):
 
     The members join, change their weight, drain, leave and expire. The first put decides whether a
     ring has numbers or names; the names change at any time, and the kind while the ring is empty.
+    The list of names may be empty. Writes of a key are guarded by current and former tokens.
     """
 
     name = "partitions"
@@ -31,6 +37,8 @@ class Partitions(SessionWorkload):
         self._members = (f"{agent.name}-a", f"{agent.name}-b")
         self._versions: dict[str, int] = {}
         """The last version seen of each ring that is known to exist."""
+        self._guards: deque[dict[str, Any]] = deque(maxlen=KEPT_GUARDS)
+        self._checkpoints = 0
 
     async def step(self) -> None:
         agent = self.agent
@@ -49,6 +57,9 @@ class Partitions(SessionWorkload):
             await self._configure(ring)
         elif draw < 0.62:
             await self._read(ring)
+        elif draw < 0.72:
+            await self._find_guard()
+            await self._write_checkpoints()
         elif draw < 0.8:
             await self._ask("ring.lookup", ring, key=agent.random.choice(NAMES), n=1)
         elif self._session is not None:
@@ -69,6 +80,8 @@ class Partitions(SessionWorkload):
         partitions: int | list[str]
         if self.agent.chance(0.4):
             partitions = random.choice(NUMBERS[ring])
+        elif self.agent.chance(0.15):
+            partitions = []
         else:
             partitions = random.sample(NAMES, random.randint(1, len(NAMES)))
         await self._ask("ring.put", ring, partitions=partitions, handoff=ring == HANDOFF_RING)
@@ -94,6 +107,29 @@ class Partitions(SessionWorkload):
         read = await self._ask("ring.read", ring)
         if read.ok and read.answer["version"] > 1:
             await self._ask("ring.read", ring, version=read.answer["version"] - 1)
+
+    async def _find_guard(self) -> None:
+        """Remember the token of a settled partition, which may be that of another agent."""
+        key = self.agent.random.choice(NAMES)
+        read = await self._ask("ring.read", HANDOFF_RING)
+        found = await self._ask("ring.lookup", HANDOFF_RING, key=key, n=1)
+        if read.ok and found.ok and "token" in found.answer:
+            partitions = read.answer.get("partitions")
+            partition = number_of(key, partitions) if isinstance(partitions, int) else key
+            ring = found.arguments["ring"]
+            self._guards.append(
+                {"ring": ring, "partition": partition, "token": found.answer["token"]}
+            )
+
+    async def _write_checkpoints(self) -> None:
+        """Write once with each remembered guard. The simulation's model predicts the results."""
+        agent = self.agent
+        for guard in list(self._guards):
+            self._checkpoints += 1
+            value = agent.unique(f"c{self._checkpoints}-")
+            await agent.ask(
+                "key.put", key=agent.name_prefix + CHECKPOINT, value=value, guards=[guard]
+            )
 
     async def _use_session(self, session: int, member: str) -> None:
         """Acknowledge a version, or renew, close or abandon the session."""

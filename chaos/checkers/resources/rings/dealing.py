@@ -51,7 +51,9 @@ class Dealing(NamedTuple):
         """Return the owner of a key's partition."""
         point = position(key)
         if isinstance(self.partitions, int):
-            return self.owners.get(int.from_bytes(point) * self.partitions >> 128)
+            return self.owners.get(number_of(key, self.partitions))
+        if not self.partitions:
+            return None
         following = min(self.partitions, key=lambda name: (position(name) < point, position(name)))
         return self.owners.get(following)
 
@@ -59,6 +61,11 @@ class Dealing(NamedTuple):
 def position(key: str) -> bytes:
     """Return the position of a key, or the point of a named partition."""
     return md5(key.encode(), usedforsecurity=False).digest()
+
+
+def number_of(key: str, count: int) -> int:
+    """Return the number of a key's partition, among `count` numbered ones."""
+    return int.from_bytes(position(key)) * count >> 128
 
 
 def active_weight(weight: float, state: str) -> float:

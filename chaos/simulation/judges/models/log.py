@@ -71,9 +71,11 @@ class Models:
         sessions = self._add(SessionModel(deadlines))
         locks = self._add(LockModel(deadlines, sessions))
         rings = self._add(RingModel(sessions))
-        self._add(PartitionModel(sessions))
+        partitions = self._add(PartitionModel(sessions))
         sagas = self.sagas = self._add(SagaModel(self.budget))
-        self.transactions = self._add(TransactionModel(deadlines, sessions, locks, rings, sagas))
+        self.transactions = self._add(
+            TransactionModel(deadlines, sessions, locks, rings, partitions, sagas)
+        )
         self._runs = self._add(RunModel(sessions, locks, sagas, self.transactions))
         self.due_runs = self._add(DueRunModel(sagas))
         self._add(SlotModel())

@@ -4,6 +4,7 @@
   `chaos.checkers.resources.rings.dealing`: evenness and movement.
 - With handoff, a key is settled only for the owner of its partition, and only after the former
   owner has acknowledged the loss or its session has ended. Each new owner gets a higher token.
+- A partition's token is a valid guard from then until that acknowledgement or end, and never again.
 
 The model follows keys instead of partitions, because a change of names moves keys between them.
 """
@@ -11,6 +12,8 @@ The model follows keys instead of partitions, because a change of names moves ke
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import cache
+from math import inf
 from typing import NamedTuple
 
 from chaos.checkers.resources.rings.dealing import (
@@ -19,6 +22,7 @@ from chaos.checkers.resources.rings.dealing import (
     active_weight,
     as_partitions,
     broken_rules,
+    number_of,
     position,
 )
 from chaos.simulation.judges.base import ONE_HOLDER, PARTITIONS, TOKENS
@@ -26,12 +30,13 @@ from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.judges.models.sessions import SessionModel
 from chaos.simulation.violation import Violation
 from raftcoord.commands import AcknowledgeRing, JoinRing, PutRing, RingChanged
+from raftcoord.commands.versions import PARTITION_GUARDS
 from raftcoord.errors import VersionForgotten
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.rings.segments import NO_OWNER
 
 KEYS = tuple(f"key-{number}" for number in range(8))
-"""Keys that the model follows in each ring, besides all names that its partitions have had."""
+"""Keys that the model follows in each ring, besides one in each partition that it has had."""
 
 
 class Owner(NamedTuple):
@@ -53,6 +58,8 @@ class Key:
         server: the last owner for which it was settled, with `token`.
         is_served: whether `server` may still be serving it.
         lost: the version that has taken it from `server`; None while that is its owner.
+        usable: token of `server` → the version that has taken it, or None.
+        ended: the tokens that were usable, and no longer are.
     """
 
     owner: Owner | None = None
@@ -60,6 +67,8 @@ class Key:
     token: int = 0
     is_served: bool = False
     lost: int | None = None
+    usable: dict[int, int | None] = field(default_factory=dict)
+    ended: set[int] = field(default_factory=set)
 
     def assign(self, owner: Owner | None, version: int) -> None:
         """Record the owner in a new version."""
@@ -68,6 +77,14 @@ class Key:
             self.lost = None
         elif self.lost is None:
             self.lost = version
+        if owner != self.server:
+            self.usable = {token: lost or version for token, lost in self.usable.items()}
+
+    def release(self, version: float) -> None:
+        """End the tokens that `server` has lost up to a version."""
+        released = {token for token, lost in self.usable.items() if (lost or inf) <= version}
+        self.ended |= released
+        self.usable = {token: lost for token, lost in self.usable.items() if token not in released}
 
     def settle(self, name: str, server: Owner, token: int) -> None:
         """Record that the machine lets a member serve the key. Raises Violation."""
@@ -80,6 +97,7 @@ class Key:
             raise Violation(TOKENS, f"{text} with token {token}, after {self.token}")
         self.server = server
         self.token = token
+        self.usable.setdefault(token, None)
         self.is_served = True
         self.lost = None
 
@@ -100,6 +118,8 @@ class PartitionModel(Model):
         self._rings: dict[str, Ring] = {}
         self._unchecked: set[str] = set()
         """Rings whose keys may have been settled in the current log entry."""
+        self._level = 1
+        """The feature level before the current log entry."""
 
     def start_from(self, machine: Machine) -> None:
         for name, ring in machine.rings.table.items():
@@ -119,10 +139,32 @@ class PartitionModel(Model):
             elif not _shows(self._rings[reply.name].dealing, entry.command):
                 text = f"version {reply.version} of ring {reply.name} lacks {entry.command}"
                 raise Violation(PARTITIONS, text)
+        if entry.last:
+            self._level = entry.machine.level
         if entry.last and self._unchecked:
             for name in sorted(self._unchecked & self._rings.keys()):
                 self._check_servers(entry.machine, name)
             self._unchecked.clear()
+
+    def holds(self, name: str, partition: int | str | None, token: int) -> bool | None:
+        """Return whether the guard on a partition holds, or None if that is unknown.
+
+        It is unknown for a token that was issued and lost within one log entry.
+        """
+        ring = self._rings.get(name)
+        if ring is None:
+            return None
+        partitions = ring.dealing.partitions
+        if isinstance(partitions, int):
+            followed = _key_in_each(partitions).get(partition) if type(partition) is int else None
+        else:
+            followed = partition if isinstance(partition, str) else None
+        if followed is None:
+            return False
+        key = ring.keys.get(followed, Key())
+        if token in key.usable and key.server is not None and key.server.session is not None:
+            return not self._sessions.is_gone(key.server.session)
+        return False if token in key.ended else None
 
     def _read_version(self, machine: Machine, name: str, version: int) -> None:
         """Check a new version. The machine may be further, after a batch or several expiries."""
@@ -134,12 +176,15 @@ class PartitionModel(Model):
         ring = self._rings[name] = Ring(dealing)
         if not machine.rings.table.rows[name].settings.handoff:
             return
-        names = () if isinstance(dealing.partitions, int) else dealing.partitions
+        partitions = dealing.partitions
+        names = _key_in_each(partitions).values() if isinstance(partitions, int) else partitions
         ring.keys = {key: Key() for key in (*KEYS, *names)} | (before.keys if before else {})
         for key, state in ring.keys.items():
             member = dealing.owner_of(key)
             owner = None if member is None else Owner(member, dealing.members[member].session)
             state.assign(owner, version)
+            if self._level < PARTITION_GUARDS and owner != state.server:
+                state.usable.clear()  # the machine does not keep them yet
         self._unchecked.add(name)
 
     def _end_sessions(self, ended: set[int]) -> None:
@@ -147,11 +192,14 @@ class PartitionModel(Model):
             for key in ring.keys.values():
                 if key.server is not None and key.server.session in ended:
                     key.is_served = False
+                    key.release(inf)
                     self._unchecked.add(name)
 
     def _acknowledge(self, command: AcknowledgeRing) -> None:
         sender = Owner(command.member, command.session)
         for key in self._rings[command.ring].keys.values():
+            if key.server == sender:
+                key.release(command.version)
             if key.server == sender and key.lost is not None and key.lost <= command.version:
                 key.is_served = False
         self._unchecked.add(command.ring)
@@ -165,6 +213,18 @@ class PartitionModel(Model):
                 known = handoff.incarnations.rows[name, segment.owner]
                 server = Owner(known.member, known.session)
                 state.settle(f"{key} of ring {name}", server, segment.since)
+
+
+@cache
+def _key_in_each(count: int) -> dict[int, str]:
+    """Return a key for each of `count` numbered partitions."""
+    found: dict[int, str] = {}
+    number = 0
+    while len(found) < count:
+        key = f"key-{number}"
+        found.setdefault(number_of(key, count), key)
+        number += 1
+    return found
 
 
 def _dealing(machine: Machine, name: str, version: int) -> Dealing | None:
@@ -187,7 +247,9 @@ def _dealing(machine: Machine, name: str, version: int) -> Dealing | None:
 def _shows(dealing: Dealing, command: object) -> bool:
     """Return whether a version has the partitions or the weight that a command has asked for."""
     if isinstance(command, PutRing):
-        return dealing.partitions == as_partitions(command.partitions or 0)
+        return dealing.partitions == as_partitions(
+            0 if command.partitions is None else command.partitions
+        )
     if isinstance(command, JoinRing):
         share = dealing.members.get(command.member)
         return share is not None and share.weight == active_weight(command.weight, command.state)

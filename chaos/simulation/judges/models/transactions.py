@@ -18,6 +18,7 @@ from chaos.simulation.judges.base import DECISIONS
 from chaos.simulation.judges.models.deadlines import DeadlineModel
 from chaos.simulation.judges.models.locks import LockModel
 from chaos.simulation.judges.models.model import Entry, Model
+from chaos.simulation.judges.models.partitions import PartitionModel
 from chaos.simulation.judges.models.rings import RingModel
 from chaos.simulation.judges.models.sagas import SagaModel
 from chaos.simulation.judges.models.sessions import SessionModel
@@ -86,12 +87,14 @@ class TransactionModel(Model):
         sessions: SessionModel,
         locks: LockModel,
         rings: RingModel,
+        partitions: PartitionModel,
         sagas: SagaModel,
     ) -> None:
         self._deadlines = deadlines
         self._sessions = sessions
         self._locks = locks
         self._rings = rings
+        self._partitions = partitions
         self._sagas = sagas
         self.by_id: dict[int, Transaction] = {}
         self._by_key: dict[str, Transaction] = {}
@@ -268,6 +271,8 @@ class TransactionModel(Model):
         """Return whether a guard holds after the entry's events, or None if that is unknown."""
         if guard.lock is not None and guard.token is not None:
             return self._locks.valid(guard.lock, guard.token) is not None
+        if guard.ring is not None and guard.token is not None:
+            return self._partitions.holds(guard.ring, guard.guarded_partition(), guard.token)
         if guard.ring is not None and guard.key is not None:
             # The ring checkers verify key ownership; here we only need the current owner. It is
             # unknown mid-batch, because later commands may have changed the machine's ring.
