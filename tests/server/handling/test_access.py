@@ -204,6 +204,18 @@ async def test_a_guard_is_shown_only_with_read_permission() -> None:
 
 
 @in_loop
+async def test_guard_on_a_partition_needs_permission_to_read_its_ring() -> None:
+    async with locked_down() as (_, admin):
+        other = await identity(admin, "other", "write transactions", "write keys", "read rings own")
+        for ring, status in ("own", 409), ("secret", 403):
+            guards = [{"ring": ring, "partition": 0, "token": 1}]
+            begin = {"participants": ["p"], "timeout": 60, "guards": guards}
+            write = {"value": 1, "guards": guards}
+            assert (await other("POST", "/v1/transactions", begin)).status == status
+            assert (await other("PUT", "/v1/keys/k", write)).status == status
+
+
+@in_loop
 async def test_a_revocation_takes_effect_immediately() -> None:
     async with locked_down() as (server, admin):
         ann = await identity(admin, "ann", "write locks")
