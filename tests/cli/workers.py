@@ -14,7 +14,7 @@ class Worker:
     """A worker whose stdout and stderr go to one file, with Python's default buffering."""
 
     def __init__(self, folder, arguments, variables):
-        self._log = folder / "log"
+        self._log = folder / f"log-{len(list(folder.glob('log-*')))}"
         inherited = {
             name: value
             for name, value in os.environ.items()

@@ -22,7 +22,7 @@ from tests.project.runner import ROOT
 
 CHECKOUT, PAYMENTS, ORDERS = examples("docs/guides/sagas.md")
 TRANSACTION = examples("docs/guides/transactions.md")[0]
-POLLER, ASYNC_POLLER, RING = examples("docs/guides/rings.md")
+_, TASKS, ASYNC_TASKS, RING = examples("docs/guides/rings.md")
 DIE_AFTER_CALL = """
 import os
 from raftcoord.client import {owner} as owner
@@ -206,10 +206,10 @@ def polling_tokens() -> set[str]:
 
 
 @pytest.mark.slow
-def test_pollers_share_the_tenants_and_hand_them_over(cluster: MemoryCluster) -> None:
-    with started(POLLER, cluster, "worker-0") as first:
+def test_tasks_share_the_tenants_and_hand_them_over(cluster: MemoryCluster) -> None:
+    with started(TASKS, cluster, "worker-0") as first:
         wait_for(lambda: len(polling_tokens()) == 2, "polls of both tenants")
-        with started(ASYNC_POLLER, cluster, "worker-1") as second:
+        with started(ASYNC_TASKS, cluster, "worker-1") as second:
             wait_for(lambda: len(polling_tokens()) == 3, "a poll by the second worker")
             second.terminate()
             assert second.communicate(timeout=60) == (None, "")
@@ -221,11 +221,11 @@ def test_pollers_share_the_tenants_and_hand_them_over(cluster: MemoryCluster) ->
         assert tokens == sorted(tokens)
 
 
-def test_poller_fences_the_former_owner() -> None:
+def test_task_fences_the_former_owner() -> None:
     def poll_once(tenant: str, token: int) -> None:
-        partition = Partition("tenants", tenant, token)
+        partition = Partition("accounts", tenant, token)
         with patch.object(partition.revoked, "wait", side_effect=[False, True]):
-            definitions(POLLER)["work"](partition)
+            definitions(TASKS)["work"](partition)
 
     poll_once("acme", 8)
     with pytest.raises(GuardFailed):

@@ -41,7 +41,6 @@ SHORTCUTS = {
     "python scheduler.py": "",
     ". .venv/bin/activate": OWN_FILES,
     "time.sleep(10)": "pass",
-    "time.sleep(30)": "time.sleep(3)",
     "local chaos --check": "local chaos --seconds 1 --faults kill-leader --check",
     """raftcoord local chaos --copies 2 --check "python check.py" -- sh""": "sh -n",
     "--rounds 5": "--rounds 1 --kinds kill-leader --clients 1",

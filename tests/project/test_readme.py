@@ -13,11 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from raftcoord.client import Client, LockLost, Partition
+from raftcoord.client import Client, LockLost
 from raftcoord.errors import GuardFailed
 from raftcoord.local.data.layout import free_port
 from raftcoord.local.http import NoResponse, request
 from raftcoord.testing import MemoryCluster
+from tests.cli.workers import Worker, workers_in
 from tests.cluster.harness import wait_for
 from tests.project.reader import blocks, examples, run_example
 from tests.project.runner import ROOT
@@ -74,28 +75,20 @@ def test_readme_lock_writes_nothing_once_it_is_lost(monkeypatch: pytest.MonkeyPa
         assert observer.keys.get("stock/bolt") is None
 
 
-def test_readme_ring_divides_the_tenants_among_workers() -> None:
-    polled: set[str] = set()
-    with MemoryCluster() as cluster, cluster.client() as second:
-        ring = second.ring("pollers")
+@pytest.mark.slow
+def test_readme_ring_divides_the_tenants_among_workers(tmp_path: Path) -> None:
+    def polled(worker: Worker) -> set[str]:
+        return set(re.findall(r"polling tenant (\d+)", worker.log()))
 
-        def join_second_worker(_: float) -> None:
-            wait_for(lambda: len(polled) == 4, "the first worker polls every tenant")
-            taken: list[str] = []
-
-            def take(tenant: Partition) -> None:
-                taken.append(str(tenant.id))
-                tenant.revoked.wait()
-
-            with ring.join("second", run=take):
-                wait_for(lambda: len(taken) == 2, "the second worker has two tenants")
-                polled.clear()
-                wait_for(lambda: len(polled) >= 2, "the first worker polls again")
-                assert polled.isdisjoint(f"polling {tenant}" for tenant in taken)
-
-        code = RING.replace("localhost:8080", cluster.address).replace("wait(1)", "wait(0.01)")
-        names = {"pause": join_second_worker, "print": polled.add}
-        exec(code.replace("time.sleep", "pause"), names)
+    # With ten keys, one start in 500 would leave a worker without any.
+    (tmp_path / "tenants.py").write_text(RING.replace("range(10)", "range(100)"))
+    with MemoryCluster() as cluster, workers_in(tmp_path, cluster.address) as start:
+        first = start("tenants:pollers")
+        wait_for(lambda: len(polled(first)) == 100, "the first worker polls every tenant")
+        second = start("tenants:pollers")
+        wait_for(lambda: polled(second), "the second worker has a share")
+        first.stop()
+        wait_for(lambda: len(polled(second)) == 100, "the second worker takes over")
 
 
 def test_readme_transaction_replaces_both_files(node: int, tmp_path: Path) -> None:

@@ -5,8 +5,8 @@ Each listing and each round has a new thread or task, so no state passes from on
 
 import logging
 import math
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -236,18 +236,29 @@ class PollerWorker:
             return await await_thread("raftcoord-poller", call)
         began, timeout = now(), self._definition.timeout
         try:
-            return await self._adapter.call(lambda _: function(*arguments), None, timeout)
+            return await self._adapter.call(partial(_await, function), arguments, timeout)
         except TimeoutError as error:
             if error.args or now() < began + timeout / 2:  # it is the function's own
                 raise
             raise self._overdue("the call") from error
 
 
-def _call_blocking(function: Callable[..., Any], *arguments: Any) -> Any:
+@contextmanager
+def _exit_as_error() -> Iterator[None]:
     try:
-        return function(*arguments)
+        yield
     except SystemExit as error:
         raise RuntimeError(f"the function has called sys.exit({error.code!r})") from error
+
+
+async def _await(function: Callable[..., Any], arguments: Any) -> Any:
+    with _exit_as_error():
+        return await function(*arguments)
+
+
+def _call_blocking(function: Callable[..., Any], *arguments: Any) -> Any:
+    with _exit_as_error():
+        return function(*arguments)
 
 
 def _call_and_close(function: Callable[..., Any], *arguments: Any) -> Any:

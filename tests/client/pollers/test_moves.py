@@ -64,7 +64,7 @@ def test_stop_waits_for_a_round_while_the_other_keys_go_on(driver):
                 await second.lists(20)
                 goal = first.began[1] + 5
                 await d.until(lambda: first.began[1] + second.began[1] > goal)
-                assert not (first.has_returned or second.began[0])
+                assert (first.has_returned, second.began[0]) == (False, 0)
                 first.hanging.clear()
                 await second.polls(KEYS)
                 await d.until(lambda: first.has_returned)
@@ -108,14 +108,14 @@ def test_worker_joins_again_after_its_session_has_ended(driver, monkeypatch):
 
 def test_removal_by_an_operator_ends_the_worker_with_an_error(driver):
     async def scenario(d):
-        with pytest.raises(Misused, match="restart the worker"):
-            async with Tenants(d, KEYS).working() as tenants:
-                await tenants.polls(KEYS)
-                (name,) = members(d.cluster)
-                d.request_as_operator("DELETE", f"/v1/rings/{RING}/members/{quote(name, safe='')}")
-                await d.until(lambda: tenants.has_returned)
+        async with Tenants(d, KEYS).working() as tenants:
+            await tenants.polls(KEYS)
+            (name,) = members(d.cluster)
+            d.request_as_operator("DELETE", f"/v1/rings/{RING}/members/{quote(name, safe='')}")
+            await d.until(lambda: tenants.has_returned)
 
-    driver.run(scenario)
+    with pytest.raises(Misused, match="restart the worker"):
+        driver.run(scenario)
 
 
 def test_closing_the_client_ends_the_worker(driver):

@@ -197,9 +197,12 @@ def test_hanging_listing_is_reported_and_stops_no_round(driver, monkeypatch):
 
 
 def test_sys_exit_fails_only_its_round(driver, caplog):
+    async def exiting(this):
+        sys.exit(3)
+
     async def scenario(d):
         pollers = Poller(RING, pause=1)
-        pollers.poll(lambda this: sys.exit(3))
+        pollers.poll(exiting if isinstance(d, AsyncDriver) else lambda this: sys.exit(3))
         await d.call(pollers.work(d.client, once=True))
 
     driver.run(scenario)

@@ -231,7 +231,8 @@ def test_random_changes_never_overlap_rounds_or_lose_a_key(clock, seed):
             case 3 | 4 if running:
                 schedule.end(running.pop(rng.choice(list(running))), has_failed=rng.random() < 0.3)
         for key, turn in take_all(schedule).items():
-            assert key in keys and key not in running and turn.token == held[places[key]]
+            assert key in keys - running.keys()
+            assert turn.token == held[places[key]]
             running[key] = turn
     for turn in running.values():
         schedule.end(turn, has_failed=False)
