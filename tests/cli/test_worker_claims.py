@@ -6,7 +6,7 @@ The cluster's time stands still, so a lock that a worker leaves behind never exp
 import pytest
 
 from raftcoord.client import Saga, extensions
-from raftcoord.client.sagas.dispatch import MAX_CLAIMS, WAIT
+from raftcoord.client.sagas.dispatch import MAX_CLAIMS
 from raftcoord.server.gateway.saga_runs import DELAYED_DEATHS, REPEATED_DEATHS, SPREAD_LEASES
 from tests.cli.workers import workers_in
 from tests.client.harness import InspectedCluster
@@ -14,9 +14,14 @@ from tests.cluster.harness import wait_for
 
 pytestmark = pytest.mark.slow
 TTL = 1_000
+WAIT = 10
 APP = """
 import asyncio, pathlib, time
 from raftcoord.client import Saga
+from raftcoord.client.sagas import dispatch
+
+# With a constant number of claims, the test can tell when none of them is under way.
+dispatch.IDLE_CLAIMS, dispatch.WAIT = dispatch.MAX_CLAIMS, {wait}
 
 def is_blocked(message):
     name = message.meta["name"]
@@ -48,7 +53,7 @@ class Conversions:
         self._runs = {}
 
     def start_worker(self, kind="plain", *, concurrency=8, **options):
-        app = APP.format(kind=kind, options={"ttl": TTL, **options})
+        app = APP.format(wait=WAIT, kind=kind, options={"ttl": TTL, **options})
         (self._folder / "app.py").write_text(app)
         return self._start("app:convert", f"--concurrency={concurrency}")
 

@@ -43,6 +43,7 @@ from raftcoord.client.transactions import (
     result_fields,
 )
 from raftcoord.errors import (
+    Forbidden,
     Forgotten,
     LimitReached,
     Malformed,
@@ -58,7 +59,9 @@ SLOW_UNDO: Final = 1.0
 """Seconds after which an undo may have been forgotten meanwhile. Checking that costs a request."""
 MAX_LEFT: Final = 1_024
 """Runs whose backoff a `Saga` keeps after `run` has returned. For older ones, a repeated call knows
-only the recorded attempts. It keeps as many refusals, and a worker as many late results."""
+only the recorded attempts. It keeps as many refusals."""
+UNCHECKED_RESULTS: Final = 1_024
+"""Late results above which a worker checks whether other workers have finished their runs."""
 MAX_ERROR: Final = 200
 """Characters of an exception that the cluster keeps."""
 _FORGOTTEN: Final = (
@@ -120,7 +123,8 @@ class Attempts:
             except (NotFound, MethodNotAllowed):
                 note_missing_route(self._adapter.connection)
                 return None
-            except Malformed:  # the prefix is too long for a claim
+            except (Malformed, Forbidden):
+                # The prefix is too long for a claim, or the identity may write only some keys.
                 return None
             is_claiming = False
             if (run := holder.run) is None:
@@ -152,6 +156,27 @@ class Attempts:
         finally:
             with suppress(RaftcoordError):
                 await lock.release()
+        if len(self._late_results) > UNCHECKED_RESULTS:
+            with suppress(RaftcoordError):
+                await self._drop_finished_results()
+
+    async def _drop_finished_results(self) -> None:
+        """Check two late results in turn, which is more than an attempt adds."""
+        for _ in range(2):
+            try:
+                number, name = entry = next(iter(self._late_results))
+                self._late_results.move_to_end(entry)
+            except (KeyError, RuntimeError, StopIteration):  # another thread has changed them
+                return
+            other = self._adapter.client.attach(number)
+            try:
+                await resolve(other.wait(0))
+            except (NotFound, Forgotten):
+                is_finished = True
+            else:
+                is_finished = has_reached(other._view, "finished")
+            if is_finished and number not in self._executing:
+                self._late_results.pop((number, name), None)
 
     async def _advance(
         self, saga: Tracked, lock: RunLock, backoff: Backoff, *, must_read: bool
@@ -224,7 +249,7 @@ class Attempts:
             vote = "abort"
             result = refused[0]
         if vote == "commit" and result is not None:
-            put_bounded(self._late_results, (saga.id, name), result)  # the vote may raise
+            self._late_results[saga.id, name] = result  # the vote may raise
         try:
             if vote is not None and await self._vote(saga, lock, name, vote, result):
                 self._late_results.pop((saga.id, name), None)

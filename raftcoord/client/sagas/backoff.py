@@ -73,6 +73,11 @@ class _Delay:
     retry_requests: int = 0
     unlocked_since: float | None = None
 
+    @property
+    def is_own(self) -> bool:
+        """Whether it follows a failure that the cluster has not recorded."""
+        return self.failures > 0 and not self.is_recorded
+
 
 class Backoff:
     """The delays of one run's functions, as one process knows them.
@@ -125,8 +130,13 @@ class Backoff:
     def end_delay(self, view: View, name: str) -> None:
         """Let a function run now, because the node that chose the run has counted its delay."""
         delay = self._delay(view, name)
-        delay.due = min(delay.due, now())
+        if not delay.is_own:
+            delay.due = min(delay.due, now())
         delay.unlocked_since = -math.inf
+
+    def has_unrecorded_failure(self) -> bool:
+        """Return whether only this process knows of one of the delays."""
+        return any(delay.is_own for delay in self._delays.values())
 
     def found_locked(self) -> None:
         """Note that another process holds the run's lock. If it has died, the others need time."""

@@ -7,6 +7,7 @@ so an idle worker has no threads, and a worker whose event loop is blocked gives
 import asyncio
 import logging
 import math
+from collections import OrderedDict
 from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final
@@ -14,7 +15,7 @@ from typing import Any, Final
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.sagas.adapters import Work
-from raftcoord.client.sagas.attempts import Attempts
+from raftcoord.client.sagas.attempts import Attempts, put_bounded
 from raftcoord.client.sagas.backoff import Backoff
 from raftcoord.client.sagas.beginning import PROBE_INTERVAL
 from raftcoord.client.sagas.calls import Adapter, Definition
@@ -25,8 +26,11 @@ from raftcoord.errors import RaftcoordError
 
 MAX_CLAIMS: Final = 4
 """Claims that wait at once, whatever the concurrency. A busy worker needs none."""
-WAIT: Final = 10.0
-"""Seconds for which a claim waits."""
+IDLE_CLAIMS: Final = 1
+"""The same after a claim has found no run."""
+WAIT: Final = 1.0
+"""Seconds for which a claim waits. If its worker freezes meanwhile, it can still lock a run, which
+then waits for the end of that worker's session."""
 PICK_UP: Final = 2.0
 """Seconds after which a claimed run that has not been started is released."""
 STOP_POLL: Final = 0.1
@@ -51,6 +55,8 @@ class Dispatcher:
         self._claims: dict[Any, Holder] = {}
         self._clean_ups: list[Future[None]] = []
         self._is_served = False
+        self._wanted_claims = 1  # one claim without a wait shows whether the cluster serves them
+        self._unrecorded: OrderedDict[str, Backoff] = OrderedDict()
         self._is_closed = False
         self._refused_at = -math.inf
         self._paused_at = -math.inf
@@ -81,8 +87,7 @@ class Dispatcher:
     # Claims.
 
     def _add_claims(self, concurrency: int) -> None:
-        # One claim without a wait shows whether the cluster serves them.
-        wanted = min(concurrency - len(self._jobs), MAX_CLAIMS if self._is_served else 1)
+        wanted = min(concurrency - len(self._jobs), self._wanted_claims)
         while len(self._claims) < wanted and now() >= self._paused_at + PAUSE:
             self._claim(Holder(self._adapter, self._definition, self._wants_next))
 
@@ -100,6 +105,7 @@ class Dispatcher:
         else:
             self._is_served = True
             is_started = self._start(holder)
+            self._wanted_claims = MAX_CLAIMS if is_started else IDLE_CLAIMS
         finally:
             if not is_started:
                 self._retire(holder)
@@ -110,6 +116,7 @@ class Dispatcher:
         if not is_transient(error):
             self._refused_at = now()
             self._is_served = False
+            self._wanted_claims = 1
         elif now() >= self._paused_at + PAUSE:
             self._paused_at = now()
             _log.warning(
@@ -151,13 +158,16 @@ class Dispatcher:
     async def _execute(self, run: ClaimedRun) -> None:
         saga = self._adapter.client.attach(run.id)
         saga._view = run.view
-        backoff = Backoff(self._definition.steps)
+        uid = run.view["uid"]
+        backoff = self._unrecorded.pop(uid, None) or Backoff(self._definition.steps)
         if run.due is not None:
             backoff.end_delay(run.view, run.due)
         try:
             await self._attempts.execute(saga, run, backoff)
         except RaftcoordError as error:
             _log.warning("cannot continue %s; retrying: %s", saga._view.get("key"), error)
+        if backoff.has_unrecorded_failure():
+            put_bounded(self._unrecorded, uid, backoff)
 
     # The end.
 

@@ -11,7 +11,7 @@ import pytest
 
 from raftcoord.client import Forbidden, Saga, StepRefused
 from raftcoord.client.extensions import request
-from raftcoord.client.sagas import beginning, claims, dispatch, worker
+from raftcoord.client.sagas import attempts, beginning, claims, dispatch, worker
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.commands import RUN_CLAIMS, ClaimRun, Envelope, RaiseLevel, encode
 from raftcoord.errors import OutcomeUnknown
@@ -31,7 +31,8 @@ def client(cluster):
 
 @pytest.fixture
 def sent(monkeypatch):
-    """Count the requests about runs by the last word of their path."""
+    """Count the requests about runs by the last word of their path. No claim times out."""
+    monkeypatch.setattr(dispatch, "WAIT", WAIT_TIMEOUT)
     counts, send = Counter(), ClusterConnection.request
 
     def counting(connection, method, target, *arguments, **options):
@@ -60,8 +61,9 @@ def locks(cluster):
     return cluster.do(lambda server: list(server.machine.locks.table.rows))
 
 
-def await_claims(cluster, count=dispatch.MAX_CLAIMS):
-    cluster.until(lambda server: server.gateway.due_runs.waiters == count)
+def await_claims(cluster, count=None):
+    counts = range(1, dispatch.MAX_CLAIMS + 1) if count is None else [count]
+    cluster.until(lambda server: server.gateway.due_runs.waiters in counts)
 
 
 def await_release(cluster):
@@ -228,6 +230,7 @@ def test_a_worker_whose_threads_all_hang_gets_no_runs(cluster, client):
 
 def test_a_worker_whose_event_loop_is_blocked_gives_its_runs_back(cluster, client, monkeypatch):
     monkeypatch.setattr(dispatch, "PICK_UP", 0.01)
+    monkeypatch.setattr(dispatch, "WAIT", WAIT_TIMEOUT)
     blocked, healthy = Order("x"), Order("x")
 
     async def main():
@@ -449,3 +452,92 @@ def test_a_saga_whose_prefix_is_too_long_for_a_claim_still_runs(client):
     assert order.run(client, key="1").finished
     with working(order, client):
         assert finish(order.start(client, key="2")) == "commit"
+
+
+def test_an_idle_worker_has_one_short_claim(cluster, client, monkeypatch):
+    """If the worker freezes, each of its waiting claims can still lock a run."""
+    begun, waiting, claim_due = [], set(), claims.Holder.claim_due
+
+    async def counting(holder, wait):
+        waiting.add(holder)
+        begun.append((wait, len(waiting)))
+        try:
+            await claim_due(holder, min(wait, 0.01))
+        finally:
+            waiting.remove(holder)
+
+    monkeypatch.setattr(claims.Holder, "claim_due", counting)
+    order = Order("x")
+    with working(order, client):
+        finish(order.start(client))
+        count = len(begun) + 3 * dispatch.MAX_CLAIMS
+        wait_for(lambda: len(begun) > count + 5, "further claims")
+    assert set(begun[count:]) == {(1, 1)}
+
+
+def test_run_needs_only_the_permission_for_its_own_key(cluster, client):
+    admin = request(client, "POST", "/v1/access:begin", {"identity": "admin"}).value["credential"]
+    rules = [
+        {"verb": "write", "kind": "transactions", "prefix": "steps/order/eu-"},
+        {"verb": "write", "kind": "locks", "prefix": "steps/order/"},
+    ]
+    with cluster.client(credential=admin) as operator:
+        request(operator, "PUT", "/v1/roles/eu", {"rules": rules})
+        request(operator, "PUT", "/v1/identities/eu", {"roles": ["eu"]})
+        created = request(operator, "POST", "/v1/identities/eu/credentials", {})
+    with cluster.client(credential=created.value["credential"]) as other:
+        assert Order(name="order").run(other, key="eu-1").decision == "commit"
+
+
+def test_an_unrecorded_failure_delays_the_worker_that_saw_it(cluster, client, monkeypatch):
+    send = ClusterConnection.request
+
+    async def losing(connection, method, target, *arguments, **options):
+        if target.endswith("/failures"):
+            raise OutcomeUnknown("no response")
+        return await send(connection, method, target, *arguments, **options)
+
+    def has_had_three_holders():
+        cluster.do(lambda server: server.gateway.due_runs.skip(1))
+        return (cluster.do(lambda server: server.gateway.saga_runs.holders(run.id)) or 3) >= 3
+
+    monkeypatch.setattr(ClusterConnection, "request", losing)
+    order = Order("x", options=PATIENT, x=[OSError()])
+    run = order.start(client)
+    with working(order, client):
+        wait_for(lambda: order.calls, "the first attempt")
+        wait_for(has_had_three_holders, "further claims of the run")
+    assert (order.calls, run.wait(0)) == ("x", None)
+
+
+def test_late_results_are_dropped_only_when_their_runs_have_finished(cluster, client, monkeypatch):
+    def charge(message):
+        client.attach(message.transaction).rollback()
+        return message.transaction
+
+    def refund(message):
+        refunded.append(message.results.get("x"))
+
+    monkeypatch.setattr(attempts, "MAX_LEFT", 2)
+    monkeypatch.setattr(attempts, "UNCHECKED_RESULTS", 2)
+    kept, refunded, execute = [], [], attempts.Attempts.execute
+
+    async def counting(self, *arguments, **options):
+        await execute(self, *arguments, **options)
+        kept.append(len(self._late_results))
+
+    monkeypatch.setattr(attempts.Attempts, "execute", counting)
+    undos = [OSError()] * 10 + [refund] * 5
+    order = Order("x", options=PATIENT, x=[charge] * 10, X=undos)
+    runs = [order.start(client) for _ in range(10)]
+    with working(order, client, concurrency=1):
+        wait_for(lambda: len(kept) == 10, "the failed undos")
+        for run in runs[5:]:
+            request(client, "POST", f"/v1/transactions/{run.id}/forget")
+        for run in runs[:5]:
+            run.retry()
+            finish(run)
+        for _ in range(3):
+            finish(order.start(client))
+    assert refunded == [run.id for run in runs[:5]]
+    assert kept[-1] <= 2
