@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 
 from chaos.simulation.judges.base import CLIENT_HOLDERS, CLIENT_LEFTOVERS, DECISIONS
 from chaos.simulation.observer import AppliedEntry, Observer
+from chaos.simulation.programs.holdings import Program
 
 if TYPE_CHECKING:
-    from chaos.simulation.programs.program import Program
     from raftcoord.client import Message
 
 SAGA = "order"
@@ -53,10 +53,12 @@ class Executions(Observer):
         self._forced_at: dict[tuple[int, str], float] = {}  # by run and client
         self._last_steps: dict[tuple[int, Program], str] = {}
         self._programs: dict[str, Program] = {}  # one of each client
+        self._clients: dict[Program, str] = {}
 
-    def add(self, program: Program) -> None:
+    def add(self, program: Program, client: str) -> None:
         """Check the locks of this program's client from now on."""
-        self._programs.setdefault(program.user.name, program)
+        self._programs.setdefault(client, program)
+        self._clients[program] = client
 
     def applied(self, entry: AppliedEntry) -> None:
         if entry.index <= self._index or not self._programs:
@@ -112,7 +114,7 @@ class Executions(Observer):
 
     def _grant_for(self, program: Program, message: Message, what: str) -> _Grant | None:
         """Return the grant under which a function starts, or None if it may start without one."""
-        number, client = message.transaction, program.user.name
+        number, client = message.transaction, self._clients[program]
         forced_at = self._forced_at.get((number, client))
         if forced_at is not None and program.now <= forced_at + program.ttl:
             return None  # it may not know yet

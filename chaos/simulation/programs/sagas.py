@@ -37,7 +37,7 @@ class SagaProgram(Program):
         if self.has_hooks:
             self.saga.on_commit(self._hook, name="commit")
             self.saga.on_abort(self._hook, name="abort")
-        self.scene.executions.add(self)
+        self.scene.executions.add(self, self.user.name)
         self._orders = count(1)
 
     def new_key(self) -> str:
