@@ -36,7 +36,10 @@ COMMANDS = {
     "status": ("status", "Show each node's role, leader, revision and problems."),
     "tx": ("transactions", "Inspect and resolve transactions, including sagas."),
     "watch": ("views", "Stream the changes under a path: raftcoord watch locks/orders"),
-    "worker": ("worker", "Run the steps of sagas until SIGTERM or Ctrl-C."),
+    "worker": (
+        "worker",
+        "Run the steps of sagas and the rounds of pollers until SIGTERM or Ctrl-C.",
+    ),
 }
 """Module and summary of each command."""
 COMMON_OPTIONS = ("--nodes", "--cluster", "--ca", "--cert", "--key", "--client-name")

@@ -107,7 +107,9 @@ def list_rings(client: Client, prefix: str, as_json: bool) -> None:
         "handoff": getter("handoff"),
     }
     if any("partitions" in record for record in records):
-        columns["partitions"] = lambda record: len(partitions.ids_of(record)) or None
+        columns["partitions"] = lambda record: (
+            len(partitions.ids_of(record)) if "partitions" in record else None
+        )
     show(records, as_json, columns)
 
 

@@ -391,6 +391,7 @@ export default {
   "guard.lock": "Token {token} holds the lock {target}.",
   "guard.version": "The ring {target} is at version {version}.",
   "guard.owner": "{member} owns the key {key} of the ring {target}.",
+  "guard.partition": "Token {token} has the partition {partition} of the ring {target}.",
   "guard.session": "The session {target} is open.",
   "step.done": "done",
   "step.voted": "voted commit",

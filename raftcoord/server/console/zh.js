@@ -449,6 +449,7 @@ export default {
   "guard.lock": "令牌 {token} 持有锁 {target}。",
   "guard.version": "哈希环 {target} 的版本为 {version}。",
   "guard.owner": "{member} 负责哈希环 {target} 的键 {key}。",
+  "guard.partition": "令牌 {token} 持有哈希环 {target} 的分区 {partition}。",
   "guard.session": "会话 {target} 未结束。",
   "step.done": "已完成",
   "step.voted": "同意提交",

@@ -49,7 +49,7 @@ export function asShares(ring, past, moving) {
   const shares = (version) => {
     const members = version.members
       .filter(({ state }) => state === "active")
-      .map(({ id, partitions = [] }) => ({ id, share: partitions.length / ids.length }));
+      .map(({ id, partitions = [] }) => ({ id, share: partitions.length / (ids.length || 1) }));
     const places = new Map(members.map(({ id }, place) => [id, place]));
     const known = new Map([...owners, ...ownersOf(version)]); // a new partition has not moved
     return { members, around: slices.map((partition) => places.get(known.get(partition))) };

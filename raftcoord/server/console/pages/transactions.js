@@ -185,10 +185,12 @@ async function fetchTransaction(id) {
 
 function guards(one) {
   const item = (guard) => {
-    const { lock, token, ring, version, key, member, session } = guard;
-    const kind = lock ? "lock" : member ? "owner" : ring ? "version" : "session";
+    const { lock, token, ring, version, key, member, session, partition } = guard;
+    const ofRing = member ? "owner" : partition === undefined ? "version" : "partition";
+    const kind = lock ? "lock" : ring ? ofRing : "session";
     const target = lock ? link("locks", lock) : ring ? link("rings", ring) : sessionLink(session);
-    const values = { target, token: String(token), version: String(version), key, member };
+    const texts = { token: String(token), version: String(version), partition: String(partition) };
+    const values = { target, key, member, ...texts };
     const failed = JSON.stringify(guard) === JSON.stringify(one.guard);
     return h("li", null, say(`guard.${kind}`, values), " ", failed && badge(t("failed"), "ill"));
   };
