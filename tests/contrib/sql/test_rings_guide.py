@@ -5,6 +5,7 @@ import signal
 import threading
 from collections import Counter
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import product
 from urllib.parse import urlsplit
 
 import pytest
@@ -30,7 +31,7 @@ class Feed(BaseHTTPRequestHandler):
         self.server.on_request(url.path, after)
         self.send_response(503 if url.path == "/0" else 200)
         self.end_headers()
-        self.wfile.write(json.dumps([{"id": id, "text": "it's new"} for id in ids]).encode())
+        self.wfile.write(json.dumps([{"id": one, "text": "it's new"} for one in ids]).encode())
 
     def log_message(self, *arguments):
         pass
@@ -63,7 +64,7 @@ def test_each_event_is_stored_once(database, feed, tmp_path, raftcoord_cluster):
     )
     is_frozen, feed.on_request = threading.Event(), freeze_once
     variables = {"DATABASE_URL": database.url(), "FEED_URL": f"http://127.0.0.1:{feed.server_port}"}
-    expected = {(tenant, id): 1 for tenant in range(1, TENANTS) for id in range(1, EVENTS + 1)}
+    expected = dict.fromkeys(product(range(1, TENANTS), range(1, EVENTS + 1)), 1)
     with workers_in(tmp_path, raftcoord_cluster.address) as start:
         first = start("poller:pollers", **variables)
         assert is_frozen.wait(60), first.log()
