@@ -78,9 +78,11 @@ def test_only_rings_with_partitions_get_more_columns_and_fields(shell: Shell) ->
     assert lines(shell("ring", "plan", "classic", "1").output) == ["from to first last share"]
     shell.client.ring("named").configure(partitions=NAMES)
     shell.client.ring("numbered").configure(partitions=64)
+    shell.client.ring("empty").configure(partitions=[])
     assert lines(shell("ring", "ls").output) == [
         "name version hash members virtual nodes replicas handoff partitions",
         "classic 1 md5 1 128 1 no -",
+        "empty 1 partitions 0 - 1 no 0",
         "named 1 partitions 0 - 1 no 4",
         "numbered 1 partitions 0 - 1 no 64",
     ]

@@ -7,6 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from raftcoord.testing import MemoryCluster
+from tests.cluster.harness import wait_for
 from tests.console.helpers import HOSTILE, Caller, Open, check_layout, visit
 from tests.poller_statuses import FAILING, HEALTHY, INVALID, NO_STATUS, UNLISTED
 
@@ -72,3 +73,25 @@ def test_invalid_statuses_count_as_absent(window: Open, cluster: MemoryCluster) 
     page = visit(window(), cluster, "rings/tenants")
     cells = page.get_by_role("table", name="Poller").locator("td:not(.main)")
     expect(cells).to_have_text(["0", "0", "0", ""] * len(INVALID))
+
+
+def test_transaction_shows_a_partition_as_its_guard(window: Open, cluster: MemoryCluster) -> None:
+    with cluster.client() as client:
+        client.ring("tenants").configure(partitions=1, handoff=True)
+        with client.ring("tenants").join("a") as member:
+            token = wait_for(lambda: member.range_of("acme"), "the partition").token
+            body = {
+                "participants": ["db"],
+                "guards": [{"ring": "tenants", "partition": 0, "token": token}],
+            }
+            number = Caller(cluster)("POST", "transactions", body=body)["id"]
+            page = visit(window(), cluster, f"transactions/{number}")
+            expect(page.locator(".guards")).to_contain_text(f"Token {token} has the partition 0")
+
+
+def test_ring_without_any_partition_shows_its_members(window: Open, cluster: MemoryCluster) -> None:
+    Caller(cluster)("PUT", "rings", "tenants", body={"partitions": []})
+    publish(cluster, "tenants", "waiting", None)
+    page = visit(window(), cluster, "rings/tenants")
+    expect(page.get_by_role("row", name="waiting").first).to_be_visible()
+    assert "NaN" not in page.locator("main").inner_html()

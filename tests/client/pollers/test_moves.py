@@ -4,7 +4,7 @@ from urllib.parse import quote
 
 import pytest
 
-from raftcoord.client import Misused, RingInUse
+from raftcoord.client import GuardFailed, Misused, RingInUse
 from raftcoord.client.pollers import member
 from raftcoord.client.pollers.rounds import PARTITIONS
 from tests.client.pollers.helpers import RING, Tenants, members, statuses
@@ -41,7 +41,7 @@ def test_key_moves_only_after_its_running_round(driver):
         first = Tenants(d, KEYS)
         first.hanging.update(KEYS)
         async with first.working(concurrency=len(KEYS)):
-            await first.polls(KEYS)
+            await d.until(lambda: len(first.running) == len(KEYS))
             async with Tenants(d, KEYS).working() as second:
                 await d.until(lambda: len(members(d.cluster)) == 2)
                 await second.lists(20)
@@ -140,3 +140,23 @@ def test_ring_of_another_program_is_left_alone(driver):
         with ring.join("theirs"):
             driver.run(scenario)
             assert list(ring.members()) == ["theirs"]
+
+
+def test_round_guards_a_write_until_its_key_has_moved(driver):
+    async def scenario(d):
+        async def save(this, position):
+            await d.call(d.client.keys.put("cursor", position, guards=[this]))
+
+        first = Tenants(d, ["a"])
+        first.hanging.add("a")
+        async with first.working():
+            await d.until(lambda: first.rounds)
+            first.stop.set()
+            await save(first.rounds["a"], 1)
+        async with Tenants(d, ["a"]).working() as second:
+            await second.polls("a")
+            await save(second.rounds["a"], 2)
+            with pytest.raises(GuardFailed):
+                await save(first.rounds["a"], 1)
+
+    driver.run(scenario)
