@@ -82,6 +82,7 @@ def test_transaction_shows_a_partition_as_its_guard(window: Open, cluster: Memor
             token = wait_for(lambda: member.range_of("acme"), "the partition").token
             body = {
                 "participants": ["db"],
+                "timeout": 60,
                 "guards": [{"ring": "tenants", "partition": 0, "token": token}],
             }
             number = Caller(cluster)("POST", "transactions", body=body)["id"]
