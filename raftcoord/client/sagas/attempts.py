@@ -106,7 +106,7 @@ class Attempts:
     async def attempt(self, saga: Tracked, backoff: Backoff) -> bool:
         """Continue a run until it is finished or must wait. Return False if its lock is held."""
         is_claimed = None
-        if not lacks_routes(self._adapter.connection):
+        if not lacks_routes(self._adapter.connection, self._definition.prefix):
             is_claimed = await self._attempt_claimed(saga, backoff)
         has_run = await self._attempt_locked(saga, backoff) if is_claimed is None else is_claimed
         if not has_run:
@@ -125,6 +125,7 @@ class Attempts:
                 return None
             except (Malformed, Forbidden):
                 # The prefix is too long for a claim, or the identity may write only some keys.
+                note_missing_route(self._adapter.connection, self._definition.prefix)
                 return None
             is_claiming = False
             if (run := holder.run) is None:

@@ -14,7 +14,7 @@ from raftcoord.errors import ClusterError, Forbidden, NotFound, Unauthenticated
 
 PROBE_INTERVAL: Final = 2.0
 """Seconds after which the client tries the routes of runs again, in case of an upgrade."""
-_missing_since: WeakKeyDictionary[ClusterConnection, float] = WeakKeyDictionary()
+_missing_since: WeakKeyDictionary[ClusterConnection, dict[str, float]] = WeakKeyDictionary()
 
 
 class NewRun(NamedTuple):
@@ -25,15 +25,17 @@ class NewRun(NamedTuple):
     options: TrackedOptions
 
 
-def lacks_routes(connection: ClusterConnection) -> bool:
-    """Return whether a node has recently not known a route under /v1/runs."""
-    since = _missing_since.get(connection)
-    return since is not None and now() < since + PROBE_INTERVAL
+def lacks_routes(connection: ClusterConnection, prefix: str = "") -> bool:
+    """Return whether a route under /v1/runs has recently been refused, for all sagas or for one."""
+    times = _missing_since.get(connection)
+    return times is not None and any(
+        each in times and now() < times[each] + PROBE_INTERVAL for each in ("", prefix)
+    )
 
 
-def note_missing_route(connection: ClusterConnection) -> None:
-    """Make `lacks_routes` true for a while."""
-    _missing_since[connection] = now()
+def note_missing_route(connection: ClusterConnection, prefix: str = "") -> None:
+    """Make `lacks_routes` true for a while: for the saga with this prefix, or else for all."""
+    _missing_since.setdefault(connection, {})[prefix] = now()
 
 
 def begin_run(

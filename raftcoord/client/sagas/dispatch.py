@@ -166,7 +166,7 @@ class Dispatcher:
             await self._attempts.execute(saga, run, backoff)
         except RaftcoordError as error:
             _log.warning("cannot continue %s; retrying: %s", saga._view.get("key"), error)
-        if backoff.has_unrecorded_failure():
+        if backoff.has_unrecorded_failure() and not saga.finished:
             put_bounded(self._unrecorded, uid, backoff)
 
     # The end.

@@ -475,7 +475,8 @@ def test_an_idle_worker_has_one_short_claim(cluster, client, monkeypatch):
     assert set(begun[count:]) == {(1, 1)}
 
 
-def test_run_needs_only_the_permission_for_its_own_key(cluster, client):
+def test_run_needs_only_the_permission_for_its_own_key(cluster, client, sent, monkeypatch):
+    monkeypatch.setattr(beginning, "PROBE_INTERVAL", HOUR)
     admin = request(client, "POST", "/v1/access:begin", {"identity": "admin"}).value["credential"]
     rules = [
         {"verb": "write", "kind": "transactions", "prefix": "steps/order/eu-"},
@@ -486,7 +487,9 @@ def test_run_needs_only_the_permission_for_its_own_key(cluster, client):
         request(operator, "PUT", "/v1/identities/eu", {"roles": ["eu"]})
         created = request(operator, "POST", "/v1/identities/eu/credentials", {})
     with cluster.client(credential=created.value["credential"]) as other:
-        assert Order(name="order").run(other, key="eu-1").decision == "commit"
+        for key in "eu-1", "eu-2":
+            assert Order(name="order").run(other, key=key).decision == "commit"
+    assert sent["runs:claim"] == 1, "each denial is a line in the audit log"
 
 
 def test_an_unrecorded_failure_delays_the_worker_that_saw_it(cluster, client, monkeypatch):
