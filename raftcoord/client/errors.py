@@ -54,6 +54,8 @@ class Misused(CallerError):
     | `own-work` | `drain` is called in a block or callback of the same member. |
     | `reactivated` | `update` makes a member active again while `drain` is waiting. |
     | `removed` | An operator has removed the worker of a `Poller` from its ring. |
+    | `other-ring` | A ring has the name of a `Poller`, but other settings. |
+    | `round-over` | A poller's `Round` guards or fences a write after its function has ended. |
     | `hash` | The ring uses a hash function that this client does not know. |
     """
 

@@ -17,6 +17,7 @@ from raftcoord.client.sync.client import Client
 from raftcoord.client.sync.keys import Keys
 from raftcoord.client.sync.locks import Grant
 from raftcoord.client.transport.addresses import File
+from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.credentials import Credential
 from raftcoord.client.transport.stream import Response
 
@@ -72,6 +73,11 @@ def run_in_background(client: Client, coroutine: Coroutine[Any, Any, _T]) -> _T:
 async def request_in_background(client: Client, method: str, target: str) -> Response:
     """Send a request from a coroutine that was passed to `run_in_background`."""
     return await client._core.connection.request(method, target)
+
+
+def connection_in_background(client: Client) -> ClusterConnection:
+    """Return the connection for a coroutine that is passed to `run_in_background`."""
+    return client._core.connection
 
 
 def blocking_keys(client: Client | AsyncClient) -> Keys:

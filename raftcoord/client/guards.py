@@ -55,6 +55,7 @@ def _guards(guard: Guard, *, terms: bool) -> list[dict[str, Any]]:
     if isinstance(guard, Mapping):
         return [dict(guard)]
     if isinstance(guard, BasePartition):
+        guard._check_usable()
         return [{"ring": guard.ring, "partition": guard.id, "token": guard.token}]
     if not isinstance(guard, BaseGrant):
         raise _not_a_guard(guard)

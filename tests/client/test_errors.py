@@ -64,7 +64,14 @@ def test_tree_of_exceptions_shows_the_real_bases_and_imports() -> None:
         if is_exported:
             exported.add(name)
     capitalized = {name for name in dir(raftcoord) if re.match("[A-Z][a-z]", name)}
-    assert capitalized == exported | {"AsyncClient", "Client", "Message", "Saga", "StepRefused"}
+    assert capitalized == exported | {
+        "AsyncClient",
+        "Client",
+        "Message",
+        "Poller",
+        "Saga",
+        "StepRefused",
+    }
 
 
 def test_manual_lists_every_logger_of_the_library() -> None:

@@ -7,6 +7,7 @@ other workers, and poll none of them. It joins before that, so that a failing li
 import asyncio
 import logging
 import math
+import re
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -15,7 +16,7 @@ from typing import Any, Final
 from raftcoord.client.core import Core
 from raftcoord.client.errors import Misused
 from raftcoord.client.pollers.rounds import PARTITIONS
-from raftcoord.client.pollers.schedule import Ownership, Schedule
+from raftcoord.client.pollers.schedule import Ownership, Schedule, Turn
 from raftcoord.client.rings.cache import RingCache
 from raftcoord.client.rings.handover import Callbacks, RangeCallback, Scope
 from raftcoord.client.rings.membership import RETRY_DELAY, Membership
@@ -33,9 +34,14 @@ STATUS_INTERVAL: Final = 10.0
 STATUS_CHECK: Final = 1.0
 """Seconds between two comparisons of an unchanged status."""
 RELEASE_POLL: Final = 0.01
+WARN_AFTER: Final = 5.0
+"""Seconds after which the log names a round that delays a handover."""
 LOST_WAIT: Final = 5.0
 """Seconds for which a member without a lease waits for its rounds before it joins again."""
 MAX_ERROR: Final = 200
+_SETTINGS: Final = {"partitions": PARTITIONS, "handoff": True}
+_URL_SECRETS: Final = re.compile(r"(?<=://)[^\s/@]*@|(?<=\?)[^\s=]+=\S*")
+"""The password and the query of a URL. The errors of HTTP clients quote both."""
 _log = logging.getLogger("raftcoord.pollers")
 
 
@@ -64,6 +70,7 @@ class PollerMember(Callbacks):
         self._must_leave = asyncio.Event()
         self._is_removed = False
         self._is_active = False
+        self._delaying: Turn | None = None
         self._published: dict[str, Any] = {}
 
     @property
@@ -75,7 +82,7 @@ class PollerMember(Callbacks):
         """Be a member until `leave` is called or the client is closed.
 
         Raises:
-            Misused: an operator has removed the member.
+            Misused: an operator has removed the member, or the ring has other settings.
             RaftcoordError: the cluster has rejected the ring or the member for good.
         """
         following = asyncio.create_task(self._follow())
@@ -157,21 +164,33 @@ class PollerMember(Callbacks):
             status["listing_fails"] = True
         elif counts.failing or counts.overdue:
             error = self.round_error
+        if hanging := self._schedule.abandoned():
+            # They keep their connections, so they may be the cause of all other errors.
+            text = (
+                f"rounds that do not return: {len(hanging)}, as for key {hanging[0].key.text[:50]}"
+            )
+            error = text if error is None else f"{text}; {error}"
         if error is not None:
-            status["error"] = error[:MAX_ERROR]
+            status["error"] = _URL_SECRETS.sub("", error)[:MAX_ERROR]
         return status
 
     # The `Callbacks` of the membership.
 
     async def prepare_ring(self, cache: RingCache) -> None:
-        await cache.configure({"partitions": PARTITIONS, "handoff": True})
+        ring = await cache.poll()
+        if not ring["version"]:
+            await cache.configure(_SETTINGS)
+        elif any(ring.get(name) != value for name, value in _SETTINGS.items()):
+            text = (
+                f"the ring {cache.name} exists, but is not that of a Poller: rename the poller, or"
+                " run `raftcoord ring delete` if no program uses that ring any more"
+            )
+            raise Misused(text, reason="other-ring")
 
     def start(self, call: RangeCallback, ranges: Ranges, scope: Scope) -> Future[None]:
-        ended = Future[None]()
         with scope:
-            waiting: Any = call(ranges)
-        if waiting is not None:
-            return self._core.background.submit(waiting)
+            call(ranges)
+        ended = Future[None]()
         ended.set_result(None)
         return ended
 
@@ -187,16 +206,29 @@ class PollerMember(Callbacks):
         }
         self._schedule.assign(owned)
 
-    async def _revoke(self, ranges: Ranges) -> None:
+    def _revoke(self, ranges: Ranges) -> None:
+        # Waiting here would keep the member from taking over other partitions meanwhile.
+        self._schedule.revoke(partition for each in ranges for partition in _partitions_in(each))
+
+    async def finish_revoked(self, patience: float) -> bool:
         assert self._membership is not None
         lease = self._membership.served.view.lease
-        partitions = {partition for each in ranges for partition in _partitions_in(each)}
-        self._schedule.revoke(partitions)
-        give_up_at = math.inf
-        while not self._schedule.release(partitions, force=now() >= give_up_at):
+        deadline, force_at = now() + patience, math.inf
+        while not self._schedule.release(force=now() >= force_at):
+            self._warn_of_delay()
+            if now() >= deadline:
+                return False
             if lease is None or lease.remaining() <= 0:
-                give_up_at = min(give_up_at, now() + LOST_WAIT)
+                force_at = min(force_at, now() + LOST_WAIT)
             await asyncio.sleep(RELEASE_POLL)
+        return True
+
+    def _warn_of_delay(self) -> None:
+        turn = self._schedule.delaying(WARN_AFTER)
+        if turn is not None and turn is not self._delaying:
+            self._delaying = turn
+            text = "poller %s hands no keys over until the round of key %s has ended"
+            _log.warning(text, self._cache.name, turn.key.text)
 
     def start_task(self, task: PartitionTask) -> Callable[[], None]:
         raise AssertionError("a poller's member has no `run`")

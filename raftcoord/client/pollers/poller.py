@@ -179,8 +179,7 @@ class Poller:
                 ended, and the call returns. A cancellation instead interrupts the coroutines.
 
         Raises:
-            Misused: an operator has removed the worker from the ring.
-            RingInUse: a ring of this name has other settings, and members.
+            Misused: a ring of this name has other settings, or an operator has removed the worker.
         """
         return self._work(client, concurrency=concurrency, once=once, stop=stop, is_fenced=True)
 

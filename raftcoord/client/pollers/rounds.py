@@ -8,6 +8,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from raftcoord import arguments
+from raftcoord.client.errors import Misused
 from raftcoord.client.rings.tasks import BasePartition
 
 PARTITIONS: Final = 256
@@ -22,7 +23,8 @@ Function = Callable[..., Any]
 class Round(BasePartition):
     """One call of a `Poller`'s function, for one key. `str()` returns that key as text.
 
-    Pass it in `guards=` to reject a write to the cluster once another worker has the key.
+    Pass it in `guards=` to reject a write to the cluster once another worker has the key. After
+    the call has ended, that raises `Misused`.
 
     Attributes:
         key: the value that the `keys` function has returned.
@@ -34,12 +36,19 @@ class Round(BasePartition):
         super().__init__(ring, partition, token)
         self.key = key
         self._text = text
+        self._has_ended = False
 
     def __str__(self) -> str:
         return self._text
 
     def _label(self) -> str:
         return f"{self.ring}/{self._text}"
+
+    def _check_usable(self) -> None:
+        # The key's later rounds in this worker have the same token, so no check of it would fail.
+        if self._has_ended:
+            text = f"the round for key {self._label()} has ended, and can protect no further write"
+            raise Misused(f"{text}; let it wait for the work that it starts", reason="round-over")
 
     def _fence_name(self) -> str:
         # Each key has its own fence, or a round would wait for those of its whole partition.

@@ -5,7 +5,8 @@ the concurrency, so that an outage in which each call hangs leaves room for the 
 
 A member hands all its lost partitions over together, once their rounds have ended. Until then no
 other worker may poll their keys, and one hanging round would stop them all. So while a round from
-before the loss is still running, the worker goes on polling the keys whose rounds are quick.
+before the loss is still running, the worker goes on polling each key whose last round was much
+shorter than the wait so far. Such a round prolongs the wait only by a fraction.
 
 A round that exceeds its timeout is *abandoned*: it no longer counts towards the concurrency, and no
 handover waits for it. A thread cannot be stopped, so its key gets no further round until it ends.
@@ -26,8 +27,9 @@ from raftcoord.hashring.partitions import partition_of
 
 MIN_BACKOFF: Final = 1.0
 MAX_BACKOFF: Final = 60.0
-QUICK: Final = 1.0
-"""Seconds. A shorter round may start in a partition that has been waiting that long to move."""
+RESUME_AFTER: Final = 1.0
+RESUME_FACTOR: Final = 4
+"""A key that waits to move is polled again after so many seconds, and so many of its rounds."""
 MAX_ABANDONED: Final = 128
 """Abandoned rounds at which no further one starts. Each may keep a thread."""
 
@@ -50,7 +52,7 @@ class Key:
     Attributes:
         ticket: identifies its entry in a queue; 0 if it has none.
         failures: its failed rounds in a row.
-        is_quick: its last round has succeeded within `QUICK`.
+        duration: seconds of its last round; infinite unless that has succeeded.
     """
 
     value: Any
@@ -58,7 +60,7 @@ class Key:
     partition: int
     ticket: int = 0
     failures: int = 0
-    is_quick: bool = False
+    duration: float = math.inf
 
 
 @dataclass(slots=True, eq=False)
@@ -143,6 +145,7 @@ class Schedule:
             self._owned.update(partitions)
             time = now()
             for partition in partitions:
+                self._leaving_since.pop(partition, None)  # it has returned before its handover
                 for key in self._by_partition[partition].values():
                     self._enqueue(key, time)
 
@@ -152,10 +155,11 @@ class Schedule:
             for partition in partitions:
                 self._leaving_since.setdefault(partition, now())
 
-    def release(self, partitions: set[int], *, force: bool = False) -> bool:
-        """Forget revoked partitions, unless a round in one of them must still end."""
+    def release(self, *, force: bool = False) -> bool:
+        """Forget all revoked partitions, unless a round in one of them must still end."""
         with self._lock:
             self._abandon_overdue()
+            partitions = set(self._leaving_since)
             if not force and any(
                 turn.key.partition in partitions for turn in self._active.values()
             ):
@@ -181,7 +185,7 @@ class Schedule:
 
     def _reset(self, key: Key) -> None:
         key.ticket = key.failures = 0
-        key.is_quick = False
+        key.duration = math.inf
         self._failing.discard(key)
 
     def _enqueue(self, key: Key, due: float) -> None:
@@ -235,10 +239,11 @@ class Schedule:
             turn.began <= self._leaving_since.get(turn.key.partition, -math.inf)
             for turn in self._active.values()
         )
-        if not (is_delayed and key.is_quick):
+        if not is_delayed or key.duration == math.inf:
             return False
-        if time < leaving_since + QUICK:
-            self._enqueue(key, leaving_since + QUICK)
+        resumes = leaving_since + max(RESUME_AFTER, RESUME_FACTOR * key.duration)
+        if time < resumes:
+            self._enqueue(key, resumes)
             return False
         return True
 
@@ -260,7 +265,7 @@ class Schedule:
             if key is None or key.partition not in self._owned:
                 return
             time = now()
-            key.is_quick = not has_failed and time < turn.began + QUICK
+            key.duration = math.inf if has_failed else time - turn.began
             key.failures = key.failures + 1 if has_failed else 0
             if has_failed:
                 self._failing.add(key)
@@ -291,6 +296,15 @@ class Schedule:
         with self._lock:
             self._abandon_overdue()
             return list(self._abandoned.values())
+
+    def delaying(self, seconds: float) -> Turn | None:
+        """Return the oldest round for which a handover has been waiting that long."""
+        with self._lock:
+            before = now() - seconds
+            for turn in self._active.values():
+                if self._leaving_since.get(turn.key.partition, math.inf) <= before:
+                    return turn
+            return None
 
     def counts(self) -> Counts:
         """Count the keys of the partitions that this worker has."""

@@ -210,6 +210,7 @@ class PollerWorker:
             if error is not logged:
                 self._round_failed(key.text, error)
         finally:
+            this._has_ended = True
             logged = None  # its traceback refers to this frame
             self._schedule.end(turn, has_failed=has_failed)
 

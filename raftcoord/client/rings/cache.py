@@ -148,7 +148,7 @@ class RingCache:
         self._lock = threading.Lock()
         self._target = f"/v1/rings/{quote(name, safe='')}"
         self._subscription = Subscription(
-            connection, name, f"{self._target}/watch", self._poll, self._apply
+            connection, name, f"{self._target}/watch", self.poll, self._apply
         )
         self._is_wanted = False
         self._updated = asyncio.Event()
@@ -190,7 +190,8 @@ class RingCache:
     def _includes(self, version: int) -> bool:
         return self.snapshot is not None and self.snapshot.version >= version
 
-    async def _poll(self) -> Update:
+    async def poll(self) -> Update:
+        """Read the ring from the cluster. One that does not exist has version 0."""
         try:
             value = (await self._connection.request("GET", self._target)).value
         except UnknownRing:
@@ -218,7 +219,7 @@ class RingCache:
 
     async def check_tasks(self) -> None:
         """Raise Misused unless the ring now has the partitions and the handoff that `run` needs."""
-        ring = await self._poll()
+        ring = await self.poll()
         if not ring["handoff"] or "partitions" not in ring:
             text = (
                 f"run= needs a ring with partitions and handoff, which {self.name} is not: call"

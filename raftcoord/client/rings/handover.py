@@ -64,6 +64,14 @@ class Callbacks(ABC):
         if self.run is not None:
             await cache.check_tasks()
 
+    async def finish_revoked(self, patience: float) -> bool:
+        """Wait for work that has outlasted `on_revoked`. Return whether all of it has ended.
+
+        Args:
+            patience: most seconds to wait.
+        """
+        return True
+
     def can_run(self) -> bool:
         """Return False if no callback will ever run again."""
         return True

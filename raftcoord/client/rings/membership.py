@@ -191,6 +191,7 @@ class Membership:
             if lease.end_reason is not None:
                 if not await self._handover.revoke():
                     return False
+                await self._callbacks.finish_revoked(math.inf)
                 await self._open_session()
                 continue
             try:
@@ -218,12 +219,13 @@ class Membership:
         self._handover.tasks.points = assignment.partitions
         if not await self._handover.revoke(kept=assignment.ranges):
             return False
-        if assignment.awaited and assignment.version > self._acknowledged:
+        has_finished = await self._callbacks.finish_revoked(RETRY_DELAY)
+        if has_finished and assignment.awaited and assignment.version > self._acknowledged:
             await self._record.acknowledge(lease.id, assignment.version)
             self._acknowledged = assignment.version
         is_assigned = await self._handover.assign(lease, assignment)
         self._has_assignment = True
-        return is_assigned
+        return is_assigned and has_finished
 
     async def _rejoin(self, lease: Lease) -> AssignmentReader | None:
         """Join under a new session. Return None if another member has taken the name."""
@@ -407,7 +409,7 @@ class Membership:
     async def _revoke_all(self) -> bool:
         """Revoke all ranges, with retries of `on_revoked`. Return False if it has not succeeded."""
         if await self._handover.revoke():
-            return True
+            return await self._callbacks.finish_revoked(math.inf)
         if self._callbacks.on_revoked is None:
             return False
         # A retry may outlast the client, and lookups must not name the member meanwhile.
@@ -429,7 +431,7 @@ class Membership:
                 break
             await asyncio.sleep(RETRY_DELAY)
             if await self._handover.revoke():
-                return True
+                return await self._callbacks.finish_revoked(math.inf)
         return False
 
     def _remove_after(self, seconds: float) -> None:

@@ -38,6 +38,9 @@ class BasePartition(Handle):
     def _label(self) -> str:
         return f"{self.ring}/{self.id}"
 
+    def _check_usable(self) -> None:
+        """Raise Misused if its token must not protect a further write."""
+
     def _fence_name(self) -> str:
         return f"{self.ring}/{self.id}"
 

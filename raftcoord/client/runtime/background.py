@@ -207,6 +207,10 @@ async def await_thread(name: str, call: Callable[[], T]) -> T:
     def run() -> None:
         try:
             job.set_result(call())
+        except StopIteration as error:  # before Python 3.12, it would never reach the waiter
+            failure = RuntimeError("the function has raised StopIteration")
+            failure.__cause__ = error
+            job.set_exception(failure)
         except BaseException as error:  # noqa: BLE001  # re-raised by `job.result`
             job.set_exception(error)
 

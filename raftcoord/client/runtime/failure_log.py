@@ -4,6 +4,7 @@ import logging
 import math
 import threading
 import traceback
+from itertools import islice
 from typing import Final
 
 from raftcoord.client.runtime.clock import now
@@ -13,8 +14,10 @@ REPEAT_INTERVAL: Final = 10.0
 FORGET_AFTER: Final = 300.0
 """Seconds without an error of a kind, after which the next one gets a traceback again."""
 MAX_KINDS: Final = 256
+MAX_PARTS: Final = 32
+"""Causes and members of one error that are compared. Causes can form a cycle."""
 
-_Kind = tuple[type[BaseException], tuple[tuple[str, int], ...]]
+_Kind = frozenset[tuple[type[BaseException], tuple[tuple[str, int | None], ...]]]
 
 
 class _Repeats:
@@ -29,8 +32,8 @@ class _Repeats:
 class FailureLog:
     """A log with one traceback for each kind of error, and a line for its repeats. Thread-safe.
 
-    Errors are of one kind if they have the same class and the same traceback. Their texts may
-    differ, because those often name the tenant.
+    Errors are of one kind if they have the same class and the same traceback, and so do their
+    causes and the members of a group. Their texts may differ, because those often name the tenant.
     """
 
     def __init__(self, logger: logging.Logger) -> None:
@@ -40,8 +43,7 @@ class FailureLog:
 
     def failed(self, subject: str, error: BaseException) -> None:
         """Log that `subject` has failed, unless this only adds to a count."""
-        frames = traceback.walk_tb(error.__traceback__)
-        kind = type(error), tuple((frame.f_code.co_filename, line) for frame, line in frames)
+        kind = _kind_of(error)
         with self._lock:
             repeats = self._kinds[kind] = self._kinds.pop(kind, _Repeats())
             if len(self._kinds) > MAX_KINDS:
@@ -62,8 +64,24 @@ class FailureLog:
             self._logger.error(text, subject, one_line(error), count)
 
 
+def _kind_of(error: BaseException) -> _Kind:
+    found = set()
+    errors = [error]
+    for each in islice(errors, MAX_PARTS):
+        frames = traceback.walk_tb(each.__traceback__)
+        stack = traceback.StackSummary.extract(frames, lookup_lines=False)
+        found.add((type(each), tuple((frame.filename, frame.lineno) for frame in stack)))
+        if each.__cause__ is not None:
+            errors.append(each.__cause__)
+        if isinstance(each, BaseExceptionGroup):
+            errors += each.exceptions
+    return frozenset(found)
+
+
 def one_line(error: BaseException) -> str:
-    """Return an exception's class and the first line of its text."""
+    """Return the class and the first line of an exception, or of a group's first member."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
     # A `SyntaxError`, as from an XML parser, begins with indented lines about its position.
     parts = traceback.format_exception_only(error)
     described = next(part for part in parts if not part.startswith("  "))

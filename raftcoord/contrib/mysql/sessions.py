@@ -20,6 +20,7 @@ from raftcoord.contrib.mysql.codes import code_of
 from raftcoord.contrib.mysql.servers import Release, Settings
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import (
+    FENCE_WAIT,
     Barrier,
     Discard,
     Fence,
@@ -363,6 +364,7 @@ class MySql(Portable):
             name: min(getattr(self.settings, name), seconds)
             for name in (*servers.IDLE_TIMEOUTS, *servers.LOCK_TIMEOUTS)
         }
+        limits["innodb_lock_wait_timeout"] = min(limits["innodb_lock_wait_timeout"], FENCE_WAIT)
         if self.release.product == "MariaDB":
             limits["max_statement_time"] = min(self.settings.max_statement_time or seconds, seconds)
         else:  # it limits only SELECT
@@ -373,7 +375,12 @@ class MySql(Portable):
 
     async def begin_round(self, fence: Fence | None, timeout: float, *, writes: bool) -> bool:
         beginning = super().begin_round(fence, timeout, writes=writes)
-        return bool(await self._first_lock(beginning, "raftcoord_fences"))
+        if not await self._first_lock(beginning, "raftcoord_fences"):
+            return False
+        seconds = math.ceil(min(self.settings.innodb_lock_wait_timeout, timeout))
+        if seconds > FENCE_WAIT:
+            await self.run(f"set innodb_lock_wait_timeout = {seconds}")
+        return True
 
     @scope
     async def around_block(self) -> AsyncIterator[None]:

@@ -19,15 +19,22 @@ MIN_TIMEOUT: Final = 200
 MAX_TIMEOUT: Final = 2**31 - 1
 """Most milliseconds that PostgreSQL accepts: almost 25 days, while a saga may take 30."""
 INSUFFICIENT_PRIVILEGE: Final = "42501"
+AFTER_FIRST_LOCK: Final = (
+    "set_config('lock_timeout', current_setting('raftcoord.lock_timeout'), true)"
+)
 _QUERY_CANCELED: Final = "57014"
 _LOCK_NOT_AVAILABLE: Final = "55P03"
 
 
 def lower(setting: LiteralString, seconds: float) -> LiteralString:
     """Return a SQL expression that sets a timeout for this transaction, unless it is lower."""
+    return f"set_config('{setting}', {_lowered(setting, seconds)}, true)"
+
+
+def _lowered(setting: LiteralString, seconds: float) -> LiteralString:
     limit = math.ceil(min(max(seconds * 1000, MIN_TIMEOUT), MAX_TIMEOUT))
     current = f"nullif(1000 * date_part('epoch', current_setting('{setting}')::interval), 0)"
-    return f"set_config('{setting}', least({current}, {limit})::int::text, true)"
+    return f"least({current}, {limit})::int::text"
 
 
 def limit_waits(seconds: float) -> LiteralString:
@@ -35,9 +42,18 @@ def limit_waits(seconds: float) -> LiteralString:
     return f"{lower('statement_timeout', seconds)} || {lower('lock_timeout', seconds)}"
 
 
-def limit_round(seconds: float) -> LiteralString:
-    """Return a SQL expression like `limit_waits` that also limits the client's pauses."""
-    return f"{limit_waits(seconds)} || {lower('idle_in_transaction_session_timeout', seconds)}"
+def limit_round(seconds: float, first_lock: int | None = None) -> LiteralString:
+    """Return a SQL expression like `limit_waits` that also limits the client's pauses.
+
+    Args:
+        first_lock: seconds that replace the limit for locks until `AFTER_FIRST_LOCK`.
+    """
+    idle = lower("idle_in_transaction_session_timeout", seconds)
+    if first_lock is None:
+        return f"{limit_waits(seconds)} || {idle}"
+    later = f"set_config('raftcoord.lock_timeout', {_lowered('lock_timeout', seconds)}, true)"
+    locks = f"set_config('lock_timeout', least({later}::int, {first_lock * 1000})::text, true)"
+    return f"{lower('statement_timeout', seconds)} || {locks} || {idle}"
 
 
 def sqlstate(error: BaseException) -> str | None:

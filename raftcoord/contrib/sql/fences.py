@@ -91,7 +91,8 @@ async def _store(db: Driver, fences: list[Fence]) -> None:
 
 
 def fence_of(partition: BasePartition) -> Fence:
-    """Return the fence of a ring's partition, or of a `Poller`'s round. Raises Malformed."""
+    """Return the fence of a ring's partition, or of a `Poller`'s round. Raises CallerError."""
+    partition._check_usable()
     joined = fields.name("the name of the ring and its partition", partition._fence_name())
     return Fence("other", joined, partition.token)
 

@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from raftcoord.client import Client, Misused
+from raftcoord.client import Client, Misused, extensions
 from raftcoord.client.sagas.beginning import NewRun, begin_run
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.contrib.sql.operations.records import BATCH, ClaimedRow
@@ -82,7 +82,8 @@ def _is_new_run(row: ClaimedRow) -> bool:
 def begin_together(client: Client, attempts: Sequence[Attempt]) -> None:
     """Make the attempts concurrently. Each has its outcome as soon as the client knows it."""
     try:
-        client._core.background.run(_begin_all(client._core.connection, attempts))
+        connection = extensions.connection_in_background(client)
+        extensions.run_in_background(client, _begin_all(connection, attempts))
     except Misused as error:
         for attempt in attempts:
             if attempt.view is None and attempt.error is None:

@@ -12,7 +12,7 @@ from raftcoord.client.guards import parse_guards
 from raftcoord.client.options import parse_ring_options
 from raftcoord.client.pollers.rounds import Round
 from tests.client.harness import Driver
-from tests.client.members.test_tasks import Worker
+from tests.client.members.workers import Worker
 
 
 class Keeper(Worker):

@@ -47,7 +47,7 @@ class Tenants:
             while this.key in self.hanging:
                 yield 0.002
             if this.key in self.failing:
-                raise ConnectionError("the API is down")
+                raise ConnectionError("https://me:secret@api/feed?key=secret is down")
         finally:
             self.running.discard(this.key)
 

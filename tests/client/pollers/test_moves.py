@@ -4,17 +4,16 @@ from urllib.parse import quote
 
 import pytest
 
-from raftcoord.client import GuardFailed, Misused, RingInUse
+from raftcoord.client import GuardFailed, Misused
 from raftcoord.client.pollers import member
-from raftcoord.client.pollers.rounds import PARTITIONS
 from tests.client.pollers.helpers import RING, Tenants, members, statuses
 
 KEYS = range(40)
 
 
-def is_divided(cluster, workers):
+def is_divided(cluster, workers, keys=KEYS):
     counts = [status["keys"] for status in statuses(cluster)]
-    return len(counts) == workers and all(counts) and sum(counts) == len(KEYS)
+    return len(counts) == workers and all(counts) and sum(counts) == len(keys)
 
 
 def test_workers_divide_the_keys_and_take_them_back_with_higher_tokens(driver):
@@ -52,7 +51,9 @@ def test_key_moves_only_after_its_running_round(driver):
     driver.run(scenario)
 
 
-def test_stop_waits_for_a_round_while_the_other_keys_go_on(driver):
+def test_stop_waits_for_a_round_while_the_other_keys_go_on(driver, monkeypatch, caplog):
+    monkeypatch.setattr(member, "WARN_AFTER", 0.01)
+
     async def scenario(d):
         async with Tenants(d, KEYS).working() as first:
             await first.polls(KEYS, 2)
@@ -64,6 +65,7 @@ def test_stop_waits_for_a_round_while_the_other_keys_go_on(driver):
                 await second.lists(20)
                 goal = first.began[1] + 5
                 await d.until(lambda: first.began[1] + second.began[1] > goal)
+                await d.until(lambda: "until the round of key 0 has ended" in caplog.text)
                 assert (first.has_returned, second.began[0]) == (False, 0)
                 first.hanging.clear()
                 await second.polls(KEYS)
@@ -131,32 +133,62 @@ def test_closing_the_client_ends_the_worker(driver):
 
 def test_ring_of_another_program_is_left_alone(driver):
     async def scenario(d):
-        with pytest.raises(RingInUse):
+        with pytest.raises(Misused, match="is not that of a Poller"):
             await Tenants(d, KEYS).work(once=True)
 
     with driver.cluster.client() as other:
-        ring = other.ring(RING)
-        ring.configure(partitions=PARTITIONS // 2, handoff=True)
-        with ring.join("theirs"):
-            driver.run(scenario)
-            assert list(ring.members()) == ["theirs"]
+        version = other.ring(RING).configure(partitions=["acme"], handoff=True)
+        driver.run(scenario)
+        assert other.ring(RING).configure(partitions=["acme"], handoff=True) == version
 
 
-def test_round_guards_a_write_until_its_key_has_moved(driver):
+def test_worker_takes_keys_over_while_its_own_handover_waits(driver):
+    """A deployment starts a third worker, and stops the second."""
+
+    def polled_by(tenants):
+        return {key for key in keys if tenants.began[key]}
+
+    keys = range(200)
+
     async def scenario(d):
-        async def save(this, position):
-            await d.call(d.client.keys.put("cursor", position, guards=[this]))
+        first, second, third = (Tenants(d, keys, pause=0.1) for _ in range(3))
+        async with second.working():
+            await second.polls(keys)
+            first.hanging.update(keys)
+            async with first.working(concurrency=len(keys)):
+                await d.until(lambda: first.began and is_divided(d.cluster, 2, keys))
+                await d.until(
+                    lambda: len(first.running) in [s["keys"] for s in statuses(d.cluster)]
+                )
+                await second.lists(20)
+                hanging = set(first.running)
+                first.hanging.intersection_update(hanging)
+                async with third.working():
+                    await d.until(lambda: third.began)
+                    second.stop.set()
+                    await d.until(lambda: polled_by(first) | polled_by(third) == set(keys))
+                    assert hanging.isdisjoint(polled_by(third))
+                    first.hanging.clear()
+                    await d.until(lambda: hanging & polled_by(third))
 
-        first = Tenants(d, ["a"])
+    driver.run(scenario)
+
+
+def test_round_guards_a_write_while_it_runs_and_has_its_key(driver):
+    async def scenario(d):
+        async def save(tenants):
+            await d.call(d.client.keys.put("cursor", 1, guards=[tenants.rounds["a"]]))
+
+        first = Tenants(d, ["a"], is_plain=True)
         first.hanging.add("a")
         async with first.working():
             await d.until(lambda: first.rounds)
             first.stop.set()
-            await save(first.rounds["a"], 1)
-        async with Tenants(d, ["a"]).working() as second:
-            await second.polls("a")
-            await save(second.rounds["a"], 2)
+            await save(first)
+            d.cluster.end_sessions()
             with pytest.raises(GuardFailed):
-                await save(first.rounds["a"], 1)
+                await save(first)
+        with pytest.raises(Misused, match="has ended"):
+            await save(first)
 
     driver.run(scenario)

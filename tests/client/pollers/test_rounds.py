@@ -108,7 +108,7 @@ def test_hanging_and_failing_keys_delay_no_other(driver, caplog):
             await tenants.polls([201, 202], 10)
             assert tenants.began[200] == 1
             await d.until(lambda: statuses(d.cluster)[0]["failing"] == 200)
-            assert statuses(d.cluster)[0]["error"].endswith(": ConnectionError: the API is down")
+            assert statuses(d.cluster)[0]["error"].endswith("Error: https://api/feed? is down")
 
     driver.run(scenario)
     assert sum(record.exc_info is not None for record in errors(caplog)) == 1
@@ -151,6 +151,9 @@ def test_overdue_thread_is_reported_and_gets_no_second_round(driver, caplog):
             await d.until(lambda: any(each["overdue"] for each in statuses(d.cluster)))
             await tenants.polls("b", 5)
             assert tenants.began["a"] == 1
+            tenants.keys = OSError("the pool is empty")
+            await d.until(lambda: "the pool is empty" in statuses(d.cluster)[0].get("error", ""))
+            assert statuses(d.cluster)[0]["error"].startswith("rounds that do not return")
             tenants.stop.set()
             await d.until(lambda: tenants.has_returned)
             assert tenants.running == {"a"}
@@ -262,3 +265,13 @@ def test_cancellation_interrupts_the_rounds_and_leaves(cluster):
         assert not members(cluster)
 
     AsyncDriver(cluster).run(scenario)
+
+
+def test_stop_iteration_fails_its_round(driver, caplog):
+    async def scenario(d):
+        pollers = Poller(RING, pause=1)
+        pollers.poll(lambda this: next(iter(())))
+        await d.call(pollers.work(d.client, once=True))
+
+    driver.run(scenario)
+    assert "raised StopIteration" in caplog.text

@@ -10,7 +10,7 @@ import pytest
 
 from raftcoord.client.pollers import schedule as module
 from raftcoord.client.pollers.rounds import PARTITIONS
-from raftcoord.client.pollers.schedule import MAX_ABANDONED, QUICK, Ownership, Schedule
+from raftcoord.client.pollers.schedule import MAX_ABANDONED, Ownership, Schedule
 from raftcoord.hashring.partitions import partition_of
 
 TIMEOUT = 60
@@ -165,26 +165,28 @@ def test_handover_waits_for_a_running_round_until_its_timeout(clock):
     turns = take_all(schedule)
     schedule.revoke(ALL)
     schedule.end(turns["a"], has_failed=False)
-    assert schedule.release({turns["a"].key.partition})
     clock.time = TIMEOUT
-    assert not schedule.release(ALL)
+    assert not schedule.release()
     clock.time += 1
-    assert schedule.release(ALL)
+    assert schedule.release()
     assert schedule.counts() == (0, 0, 0)
 
 
-def test_quick_keys_go_on_while_a_hanging_round_delays_the_handover(clock):
-    schedule = started(["quick", "slow", "hanging"], pause=0.5)
+def test_other_keys_go_on_while_a_hanging_round_delays_the_handover(clock):
+    schedule = started(["quick", "slow", "failing", "hanging"], pause=0.5)
     turns = take_all(schedule)
     schedule.end(turns["quick"], has_failed=False)
-    clock.time = 2 * QUICK
+    schedule.end(turns["failing"], has_failed=True)
+    clock.time = 2
     schedule.end(turns["slow"], has_failed=False)
     schedule.stop()
-    rounds = run(schedule, clock, 10 + QUICK)
-    assert Counter(key for _, key in rounds) == {"quick": 20}
+    rounds = run(schedule, clock, 15.5, lambda key: 2 if key == "slow" else 0)
+    assert Counter(key for _, key in rounds) == {"quick": 29, "slow": 3}
+    assert times_of("slow", rounds)[0] == 2 + 4 * 2
+    assert (schedule.delaying(15), schedule.delaying(16)) == (turns["hanging"], None)
     schedule.end(turns["hanging"], has_failed=False)
     assert run(schedule, clock, 10) == []
-    assert schedule.release(ALL)
+    assert schedule.release()
 
 
 def test_stopping_worker_accepts_no_partitions():
@@ -200,7 +202,7 @@ def test_closing_withdraws_a_round_that_has_not_started():
     schedule.close()
     assert not schedule.start(turn)
     assert schedule.take() is None
-    assert schedule.release(ALL)
+    assert schedule.release()
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -217,17 +219,18 @@ def test_random_changes_never_overlap_rounds_or_lose_a_key(clock, seed):
             case 0:
                 keys = set(rng.sample(universe, 9))
                 schedule.set_keys(listing(keys))
-            case 1 if partition not in held:
+            case 1 if partition not in held or partition in leaving:
+                leaving.discard(partition)
                 held[partition] = next(tokens)
                 schedule.assign(owned([partition], held[partition]))
             case 2 if partition in held:
                 leaving.add(partition)
                 schedule.revoke([partition])
-                if schedule.release({partition}):
-                    del held[partition]
-                    leaving.remove(partition)
+                if schedule.release():
                     for key, turn in running.items():
-                        assert places[key] != partition or clock.time > turn.began + TIMEOUT
+                        assert places[key] not in leaving or clock.time > turn.began + TIMEOUT
+                    while leaving:
+                        del held[leaving.pop()]
             case 3 | 4 if running:
                 schedule.end(running.pop(rng.choice(list(running))), has_failed=rng.random() < 0.3)
         for key, turn in take_all(schedule).items():
@@ -236,6 +239,6 @@ def test_random_changes_never_overlap_rounds_or_lose_a_key(clock, seed):
             running[key] = turn
     for turn in running.values():
         schedule.end(turn, has_failed=False)
-    assert schedule.release(leaving)
+    assert schedule.release()
     expected = {key for key in keys if places[key] in held.keys() - leaving}
     assert {key for _, key in run(schedule, clock, 61)} == expected

@@ -87,3 +87,17 @@ class Unprintable(Exception):
 )
 def test_one_line_has_the_class_and_is_valid_utf8(error: Exception, expected: str) -> None:
     assert one_line(error) == expected
+
+
+@pytest.mark.parametrize("wrap", ["group", "cause"])
+def test_new_error_inside_a_known_one_gets_a_traceback(scene: Scene, wrap: str) -> None:
+    for inner in ConnectionError(), ConnectionError(), KeyError():
+        error = ExceptionGroup("tasks", [inner]) if wrap == "group" else RuntimeError()
+        error.__cause__ = error if wrap == "group" else inner
+        scene.fail(error)
+    assert scene.lines() == [("job failed", True)] * 2
+
+
+def test_line_for_a_group_names_its_first_member() -> None:
+    group = ExceptionGroup("outer", [ExceptionGroup("inner", [KeyError("a")]), OSError()])
+    assert one_line(group) == "KeyError: 'a'"

@@ -47,3 +47,17 @@ def test_hanging_task_is_reported_in_health_and_named_in_the_log(
         finally:
             may_end.set()
         wait_for(lambda: not problems(), "the problem ends with the task")
+
+
+def test_handoff_that_a_poller_owes_is_no_problem_of_the_cluster() -> None:
+    with MemoryCluster() as cluster, cluster.client() as client:
+        clock = cluster.do(Clock)
+        for ring, meta in ("polled", {"poller": {"keys": 1}}), ("other", {}):
+            client.ring(ring).configure(partitions=2, handoff=True)
+            for member in "ab":
+                session = request(client, "POST", "/v1/sessions", {"ttl": 600}).value["id"]
+                body = {"session": session, "meta": meta}
+                request(client, "PUT", f"/v1/rings/{ring}/members/{member}", body)
+        clock.now += 60
+        (problem,) = request(client, "GET", "/v1/cluster").value["problem_records"]
+    assert problem["subject"]["ring"] == "other"

@@ -13,6 +13,7 @@ from raftcoord.contrib.postgres.timeouts import INSUFFICIENT_PRIVILEGE, sqlstate
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import (
     FENCE_ALONE,
+    FENCE_WAIT,
     MESSAGE_ALONE,
     Barrier,
     Driver,
@@ -174,9 +175,9 @@ class Postgres(Driver):
             for each in fences:
                 await self._store_token(each)
 
-    async def _store_token(self, fence: Fence) -> None:
+    async def _store_token(self, fence: Fence, statement: LiteralString = _STORE_TOKEN) -> None:
         name = fence.name.encode("unicode_escape").decode()  # ASCII fits every encoding
-        ((highest, _),) = await self.run(_STORE_TOKEN, fence.kind, name, fence.token)
+        ((highest, _),) = await self.run(statement, fence.kind, name, fence.token)
         if highest > fence.token:
             with suppress(Exception):
                 await self.run(_ABORT)
@@ -238,10 +239,12 @@ class Postgres(Driver):
             return True
         try:
             with self.explain_rights("fences"), _explain_blocked_fence():
-                if not await self.has_rows(f"{settings} where {_exists('fences')}"):
+                limits = timeouts.limit_round(timeout, first_lock=FENCE_WAIT)
+                query = f"select {limits} || {_MARK_ROUND} where {_exists('fences')}"
+                if not await self.has_rows(query):
                     await self.run(f"{settings};{schema.FENCES}")
                     return False
-                await self._store_token(fence)
+                await self._store_token(fence, f"{_STORE_TOKEN} || {timeouts.AFTER_FIRST_LOCK}")
         except Exception as error:
             if sqlstate(error) != SERIALIZATION_FAILURE:
                 raise

@@ -43,6 +43,9 @@ MESSAGE_ALONE: Final = (
     "autocommit would commit the message alone: send it inside a transaction block"
 )
 
+FENCE_WAIT: Final = 1
+"""Seconds for which a `Poller`'s round waits for its fence. The keys of a frozen worker would
+otherwise take up the whole concurrency of its successor."""
 _STEP_ENDS_ITSELF: Final = (
     "a step ends its own transaction: do not commit or roll back. To discard its work, raise"
     " StepRefused, or in the block of sql.step call step.refuse()"
@@ -57,9 +60,9 @@ def unusable(reason: str) -> Misused:
 def round_ended() -> Misused:
     """Return the error for a `Poller`'s function that has returned without its transaction."""
     text = (
-        "the poller's transaction was ended or aborted inside its function, and its fence with it."
-        " Do not commit or roll back there, and on MySQL do not change the schema. Let a database"
-        " error propagate, or catch it around a savepoint"
+        "a round was ended or aborted inside its function. Let a database error propagate,"
+        " or catch it around a savepoint. Do not commit or roll back, which ends the fence, and"
+        " on MySQL do not change the schema"
     )
     return Misused(text, reason="ended")
 

@@ -111,6 +111,9 @@ async def _handoffs(gateway: Gateway, max_age: float) -> Handoffs:
                 continue
             age = ages.of(ring, one)
             owed += 1
+            member = machine.rings.members.get((ring, one.member))
+            if member is not None and "poller" in (member.meta or ()):
+                continue  # its timeout ends the wait, and it goes on polling meanwhile
             overdue += 0 < max_age < age
             if len(oldest) < LISTED_HANDOFFS or age > oldest[-1].seconds:
                 oldest.append(OwedHandoff(age, ring, one.member, one.session))

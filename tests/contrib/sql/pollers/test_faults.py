@@ -3,11 +3,13 @@
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
 from raftcoord.coroutines import complete
 from raftcoord.errors import GuardFailed
+from tests.cluster.harness import wait_for
 from tests.contrib.sql.databases import execute, on, through
 from tests.contrib.sql.pollers.rounds import inserts, list_keys, poll, poll_once
 from tests.contrib.sql.programs import SERVERS, Program, effects, isolate, run
@@ -34,8 +36,13 @@ def in_thread(function, *arguments, **options):
 def test_frozen_worker_loses_its_fence_at_the_timeout(database, variant):
     async def freeze(program):
         await program.work("frozen")
-        in_thread(poll_once, database, "", inserts("successor"), token=6, timeout=20)
+        wait_for(lambda: in_thread(has_polled), "a round of the successor")
         has_continued.set()
+
+    def has_polled():
+        with suppress(Exception):  # the wait for the fence has ended first
+            poll_once(database, "", inserts("successor"), token=6, timeout=20)
+            return True
 
     has_continued = threading.Event()
     with pytest.raises(Exception):  # noqa: B017  # each driver has its own for the loss
@@ -56,6 +63,17 @@ def test_wait_for_a_fence_ends_at_the_timeout(database, variant):
 
 
 @on(*SERVERS)
+def test_wait_for_a_fence_ends_long_before_the_timeout(database):
+    """Otherwise the holder would lose its connection first, and the second round would run."""
+
+    async def hold(program):
+        with pytest.raises(Exception, match=r"(?i)lock.*timeout"):
+            in_thread(poll_once, database, "", pytest.fail, token=6, timeout=40)
+
+    poll_once(database, "", hold, timeout=30)
+
+
+@on(*SERVERS)
 @pytest.mark.parametrize("call", [poll, list_keys])
 def test_hanging_statement_ends_at_the_timeout(database, call):
     async def hang(program):
@@ -68,9 +86,19 @@ def test_hanging_statement_ends_at_the_timeout(database, call):
 
 
 LIMITS = {
-    "postgres": {"idle_in_transaction_session_timeout": 30_000, "statement_timeout": 30_000},
-    "mysql": {"wait_timeout": 30, "max_execution_time": 30_000},
-    "mariadb": {"wait_timeout": 30, "idle_transaction_timeout": 30, "max_statement_time": 30},
+    "postgres": dict.fromkeys(
+        ("idle_in_transaction_session_timeout", "statement_timeout", "lock_timeout"), 30_000
+    ),
+    "mysql": {"wait_timeout": 30, "innodb_lock_wait_timeout": 30, "max_execution_time": 30_000},
+    "mariadb": dict.fromkeys(
+        (
+            "wait_timeout",
+            "innodb_lock_wait_timeout",
+            "idle_transaction_timeout",
+            "max_statement_time",
+        ),
+        30,
+    ),
 }
 """Settings of each server, with the value for 30 s."""
 

@@ -9,7 +9,7 @@ from tests.cluster.harness import wait_for
 from tests.contrib.sql.databases import is_async
 from tests.contrib.sql.pools import serve
 from tests.contrib.sql.programs import Program, count_rows, effects, finish
-from tests.contrib.sql.sagas.test_sources import count_connections, each_source
+from tests.contrib.sql.sources import count_connections, each_source
 
 
 @each_source
