@@ -39,9 +39,10 @@ WARN_AFTER: Final = 5.0
 LOST_WAIT: Final = 5.0
 """Seconds for which a member without a lease waits for its rounds before it joins again."""
 MAX_ERROR: Final = 200
+MAX_KEY: Final = 50
 _SETTINGS: Final = {"partitions": PARTITIONS, "handoff": True}
-_URL_SECRETS: Final = re.compile(r"(?<=://)[^\s/@]*@|(?<=\?)[^\s=]+=\S*")
-"""The password and the query of a URL. The errors of HTTP clients quote both."""
+_URL_QUERY: Final = re.compile(r"(?<=\?)[^\s=?]+=\S*")
+_URL_PASSWORD: Final = re.compile(r"(?<=://)\S{0,1000}@")
 _log = logging.getLogger("raftcoord.pollers")
 
 
@@ -68,7 +69,7 @@ class PollerMember(Callbacks):
         self._schedule = schedule
         self._membership: Membership | None = None
         self._must_leave = asyncio.Event()
-        self._is_removed = False
+        self._failure: Misused | None = None
         self._is_active = False
         self._delaying: Turn | None = None
         self._published: dict[str, Any] = {}
@@ -98,9 +99,8 @@ class PollerMember(Callbacks):
                 await self._membership.leave()
         if not following.cancelled():
             following.result()
-        if self._is_removed:
-            text = f"member {self._name} was removed from the ring of poller {self._cache.name}"
-            raise Misused(f"{text}; restart the worker to let it poll again", reason="removed")
+        if self._failure is not None:
+            raise self._failure
 
     async def leave(self) -> None:
         """Make `serve` hand all partitions over, and return."""
@@ -166,12 +166,11 @@ class PollerMember(Callbacks):
             error = self.round_error
         if hanging := self._schedule.abandoned():
             # They keep their connections, so they may be the cause of all other errors.
-            text = (
-                f"rounds that do not return: {len(hanging)}, as for key {hanging[0].key.text[:50]}"
-            )
+            key = published_key(hanging[0].key.text)
+            text = f"rounds that do not return: {len(hanging)}, as for key {key}"
             error = text if error is None else f"{text}; {error}"
         if error is not None:
-            status["error"] = _URL_SECRETS.sub("", error)[:MAX_ERROR]
+            status["error"] = _without_secrets(error)[:MAX_ERROR]
         return status
 
     # The `Callbacks` of the membership.
@@ -185,7 +184,9 @@ class PollerMember(Callbacks):
                 f"the ring {cache.name} exists, but is not that of a Poller: rename the poller, or"
                 " run `raftcoord ring delete` if no program uses that ring any more"
             )
-            raise Misused(text, reason="other-ring")
+            self._failure = Misused(text, reason="other-ring")
+            self._must_leave.set()  # a member that joins again would retry for ever
+            raise self._failure
 
     def start(self, call: RangeCallback, ranges: Ranges, scope: Scope) -> Future[None]:
         with scope:
@@ -234,7 +235,20 @@ class PollerMember(Callbacks):
         raise AssertionError("a poller's member has no `run`")
 
     def report_loss(self) -> None:
-        self._is_removed = True
+        text = f"member {self._name} was removed from the ring of poller {self._cache.name}"
+        self._failure = Misused(
+            f"{text}; restart the worker to let it poll again", reason="removed"
+        )
+
+
+def published_key(text: str) -> str:
+    """Return a key as the status shows it."""
+    return _without_secrets(text)[:MAX_KEY]
+
+
+def _without_secrets(text: str) -> str:
+    """Remove the queries and passwords of URLs. The errors of HTTP clients quote both."""
+    return _URL_PASSWORD.sub("", _URL_QUERY.sub("", text))
 
 
 def _partitions_in(positions: Range) -> range:

@@ -161,7 +161,8 @@ class Schedule:
             self._abandon_overdue()
             partitions = set(self._leaving_since)
             if not force and any(
-                turn.key.partition in partitions for turn in self._active.values()
+                turn.key.partition in partitions or self._has_former_token(turn)
+                for turn in self._active.values()
             ):
                 return False
             for partition in partitions:
@@ -170,6 +171,11 @@ class Schedule:
                 for key in self._by_partition[partition].values():
                     self._reset(key)
             return True
+
+    def _has_former_token(self, turn: Turn) -> bool:
+        """Return whether a round's partition has left and returned. A handover ends that token."""
+        ownership = self._owned.get(turn.key.partition)
+        return ownership is not None and ownership.token != turn.token
 
     def stop(self) -> None:
         """Revoke all partitions, and accept no further ones."""
@@ -237,6 +243,7 @@ class Schedule:
             return True
         is_delayed = any(
             turn.began <= self._leaving_since.get(turn.key.partition, -math.inf)
+            or self._has_former_token(turn)
             for turn in self._active.values()
         )
         if not is_delayed or key.duration == math.inf:
@@ -301,8 +308,10 @@ class Schedule:
         """Return the oldest round for which a handover has been waiting that long."""
         with self._lock:
             before = now() - seconds
+            earliest = min(self._leaving_since.values(), default=math.inf)
             for turn in self._active.values():
-                if self._leaving_since.get(turn.key.partition, math.inf) <= before:
+                since = earliest if self._has_former_token(turn) else math.inf
+                if self._leaving_since.get(turn.key.partition, since) <= before:
                     return turn
             return None
 

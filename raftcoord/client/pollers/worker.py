@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from raftcoord.client.errors import Misused
-from raftcoord.client.pollers.member import PollerMember
+from raftcoord.client.pollers.member import PollerMember, published_key
 from raftcoord.client.pollers.rounds import Round, by_text
 from raftcoord.client.pollers.schedule import Schedule, Turn
 from raftcoord.client.runtime.background import await_thread
@@ -215,7 +215,7 @@ class PollerWorker:
             self._schedule.end(turn, has_failed=has_failed)
 
     def _round_failed(self, key: str, error: Exception) -> None:
-        self._member.round_error = f"key {key[:50]}: {one_line(error)}"
+        self._member.round_error = f"key {published_key(key)}: {one_line(error)}"
         self._failures.failed(f"key {key} of poller {self._definition.name}", error)
 
     def _report_abandoned(self) -> None:

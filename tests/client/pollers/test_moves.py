@@ -142,6 +142,18 @@ def test_ring_of_another_program_is_left_alone(driver):
         assert other.ring(RING).configure(partitions=["acme"], handoff=True) == version
 
 
+def test_worker_ends_if_it_meets_another_ring_when_it_joins_again(driver, monkeypatch):
+    async def scenario(d):
+        async with Tenants(d, KEYS).working() as tenants:
+            await tenants.polls(KEYS)
+            monkeypatch.setitem(member._SETTINGS, "partitions", 3)
+            d.cluster.end_sessions()
+            await d.until(lambda: tenants.has_returned)
+
+    with pytest.raises(Misused, match="is not that of a Poller"):
+        driver.run(scenario)
+
+
 def test_worker_takes_keys_over_while_its_own_handover_waits(driver):
     """A deployment starts a third worker, and stops the second."""
 

@@ -99,6 +99,21 @@ def test_failed_listing_keeps_the_last_list_and_is_published(driver, caplog, lis
     assert sum(record.exc_info is not None for record in errors(caplog)) == 1
 
 
+def test_status_has_no_password_or_query_of_a_url(driver):
+    key = f"imap://user:{'p@ss/' * 20}@host/inbox?token=a@b"
+
+    async def scenario(d):
+        tenants = Tenants(d, [key])
+        tenants.failing.add(key)
+        async with tenants.working():
+            await d.until(lambda: any(status["failing"] for status in statuses(d.cluster)))
+            (status,) = statuses(d.cluster)
+            assert status["error"].startswith("key imap://host/inbox?: ")
+            assert not any(secret in status["error"] for secret in ("p@", "ss/", "token"))
+
+    driver.run(scenario)
+
+
 def test_hanging_and_failing_keys_delay_no_other(driver, caplog):
     async def scenario(d):
         tenants = Tenants(d, range(203))

@@ -189,6 +189,20 @@ def test_other_keys_go_on_while_a_hanging_round_delays_the_handover(clock):
     assert schedule.release()
 
 
+def test_handover_waits_for_a_round_whose_partition_has_left_and_returned(clock):
+    """The member's acknowledgement would end the token with which that round guards its writes."""
+    schedule = started("ab")
+    turns = take_all(schedule)
+    schedule.end(turns["b"], has_failed=False)
+    schedule.revoke(ALL)
+    schedule.assign(owned({turns["a"].key.partition}, token=2))
+    assert not schedule.release()
+    assert times_of("b", run(schedule, clock, 5)) == [2, 4]
+    assert schedule.delaying(5) is turns["a"]
+    schedule.end(turns["a"], has_failed=False)
+    assert schedule.release()
+
+
 def test_stopping_worker_accepts_no_partitions():
     schedule = started("a", partitions=[])
     schedule.stop()

@@ -52,7 +52,7 @@ def test_hanging_task_is_reported_in_health_and_named_in_the_log(
 def test_handoff_that_a_poller_owes_is_no_problem_of_the_cluster() -> None:
     with MemoryCluster() as cluster, cluster.client() as client:
         clock = cluster.do(Clock)
-        for ring, meta in ("polled", {"poller": {"keys": 1}}), ("other", {}):
+        for ring, meta in ("polled", {"poller": {"keys": 1}}), ("other", {"poller": "imap"}):
             client.ring(ring).configure(partitions=2, handoff=True)
             for member in "ab":
                 session = request(client, "POST", "/v1/sessions", {"ttl": 600}).value["id"]

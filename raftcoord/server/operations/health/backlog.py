@@ -8,8 +8,9 @@ import time
 from collections.abc import AsyncIterator, Iterator, Mapping
 from itertools import compress
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
+from raftcoord.commands import Meta
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.callbacks import Callback
 from raftcoord.machine.transactions.failures import Failure
@@ -112,13 +113,19 @@ async def _handoffs(gateway: Gateway, max_age: float) -> Handoffs:
             age = ages.of(ring, one)
             owed += 1
             member = machine.rings.members.get((ring, one.member))
-            if member is not None and "poller" in (member.meta or ()):
+            if member is not None and poller_status(member.meta) is not None:
                 continue  # its timeout ends the wait, and it goes on polling meanwhile
             overdue += 0 < max_age < age
             if len(oldest) < LISTED_HANDOFFS or age > oldest[-1].seconds:
                 oldest.append(OwedHandoff(age, ring, one.member, one.session))
                 oldest = sorted(oldest, reverse=True)[:LISTED_HANDOFFS]
     return Handoffs(owed, overdue, oldest)
+
+
+def poller_status(meta: Meta | None) -> dict[str, Any] | None:
+    """Return the status in a member's meta, or None if the member is no worker of a poller."""
+    status = None if meta is None else meta.get("poller")
+    return status if isinstance(status, dict) and "keys" in status else None
 
 
 async def _failures(machine: Machine) -> Failures:

@@ -13,7 +13,7 @@ from raftcoord.commands import Meta
 from raftcoord.incremental import Incremental, batches
 from raftcoord.machine.machine import Machine
 from raftcoord.server.flow.pacing import Pacer
-from raftcoord.server.operations.health.backlog import ROWS_PER_SECOND
+from raftcoord.server.operations.health.backlog import ROWS_PER_SECOND, poller_status
 
 MAX_NAMED: Final = 100
 """Pollers that get series of their own."""
@@ -92,8 +92,7 @@ def _move_to_others(faults: dict[str, Faults], name: str) -> None:
 
 
 def _faults_in(meta: Meta | None) -> Faults:
-    status = None if meta is None else meta.get("poller")
-    if not isinstance(status, dict) or "keys" not in status:
+    if (status := poller_status(meta)) is None:
         return _NO_FAULTS
     return Faults(
         failing_keys=_count(status.get("failing")),
