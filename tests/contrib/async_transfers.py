@@ -109,16 +109,23 @@ class Service:
 
     async def _serve(self) -> None:
         for _ in range(ROUND):
-            is_cancelled = self._chance.random() < CANCELLED_SHARE
-            style = self._chance.choice(("once", "repeatedly")) if is_cancelled else "never"
-            handling = self._handle(Transfer(self._chance.getrandbits(63), style))
-            delay = self._chance.uniform(0, statistics.median(self._durations))
-            if style == "repeatedly":
-                await _cancel_repeatedly(handling, delay)
-            else:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(delay if is_cancelled else None):
-                        await handling
+            style = self._choose_style()
+            transfer = Transfer(self._chance.getrandbits(63), style)
+            await self._cancel_perhaps(self._handle(transfer), style)
+
+    def _choose_style(self) -> str:
+        is_cancelled = self._chance.random() < CANCELLED_SHARE
+        return self._chance.choice(("once", "repeatedly")) if is_cancelled else "never"
+
+    async def _cancel_perhaps(self, work: Coroutine[Any, Any, Any], style: str) -> Any:
+        """Return the result of the work, or None if it was cancelled."""
+        delay = self._chance.uniform(0, statistics.median(self._durations))
+        if style == "repeatedly":
+            return await _cancel_repeatedly(work, delay)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if style == "never" else delay):
+                return await work
+        return None
 
     async def _handle(self, transfer: Transfer) -> None:
         """Run a transfer, and report what a web handler would learn of it."""
@@ -154,13 +161,16 @@ class Service:
         ):
             transfer.stage = "in-block"
             report("begun", transfer.key, transfer.begun.id)
-            for session, change in (east, -amount), (west, amount):
-                update = text("update accounts set amount = amount + :change where id = :account")
-                account = self._chance.randint(1, ACCOUNTS)
-                await session.execute(update, {"change": change, "account": account})
-                insert = text("insert into moves values (:key, :amount)")
-                await session.execute(insert, {"key": transfer.key, "amount": amount})
+            await self._book(east, west, transfer.key, amount)
             transfer.stage = "after-block"
+
+    async def _book(self, east: Any, west: Any, key: int, amount: int) -> None:
+        for session, change in (east, -amount), (west, amount):
+            update = text("update accounts set amount = amount + :change where id = :account")
+            account = self._chance.randint(1, ACCOUNTS)
+            await session.execute(update, {"change": change, "account": account})
+            insert = text("insert into moves values (:key, :amount)")
+            await session.execute(insert, {"key": key, "amount": amount})
 
 
 def _is_expected(error: Exception) -> bool:
@@ -175,14 +185,13 @@ def _report_end(transfer: Transfer, outcome: str, *details: str) -> None:
     report(outcome, transfer.key, *details)
 
 
-async def _cancel_repeatedly(work: Coroutine[Any, Any, None], delay: float) -> None:
+async def _cancel_repeatedly(work: Coroutine[Any, Any, Any], delay: float) -> Any:
     """Run the work. After the delay, cancel it at every turn of the loop, as anyio's scopes do."""
     task = asyncio.create_task(work)
     await asyncio.wait([task], timeout=delay)
     while task.cancel():
         await asyncio.sleep(0)
-    if not task.cancelled():
-        task.result()
+    return None if task.cancelled() else task.result()
 
 
 async def main(nodes: str, east: str, west: str, seed: str) -> None:

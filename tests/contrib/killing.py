@@ -2,10 +2,12 @@
 
     python -m tests.contrib.killing mariadb --transfers 10000 --faults 200 --seed 1
     python -m tests.contrib.killing mariadb --transfers 3000 --faults 100 --asyncio
+    python -m tests.contrib.killing mariadb --transfers 3000 --faults 100 --keys
 
 The east database is PostgreSQL; the argument names the west one. The seed determines the faults and
 the amounts, but not the timing of the processes. The clients run the program `transfers`, or with
-`--asyncio` the program `async_transfers`, which also cancels its tasks.
+`--asyncio` the program `async_transfers`, which also cancels its tasks. With `--keys`, they run
+`keyed_transfers`, which repeats each transfer until it has an answer.
 
 A part is prepared for only milliseconds, so a fault at a random moment often meets none. Every
 other round of faults is therefore aimed: it strikes while a client is suspended with a prepared
@@ -26,7 +28,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
-from itertools import count, islice, product
+from itertools import count, islice, product, repeat
 from pathlib import Path
 from typing import NamedTuple
 
@@ -46,7 +48,7 @@ OPENING_BALANCE = 1_000
 RECOVERY_INTERVAL = 0.2
 ASYNC_POSTGRES_DRIVERS = "asyncpg", "psycopg_async"
 ASYNC_MYSQL_DRIVERS = "asyncmy", "aiomysql"
-OUTCOMES = "committed", "aborted", "unknown", "cancelled"
+OUTCOMES = "committed", "aborted", "unknown", "cancelled", "repeated", "again", "interrupted"
 """The words with which a client reports the end of a transfer."""
 
 
@@ -131,6 +133,10 @@ class TransferProcess:
     def check_pools(self) -> None:
         """Fail if a connection stays checked out. The blocking program has no pool."""
 
+    def finish(self) -> None:
+        """Kill the client, once it has nothing left that it must do."""
+        self.kill()
+
     def error_output(self) -> str:
         return self._log.with_suffix(".errors").read_text()[-4_000:]
 
@@ -184,6 +190,34 @@ class AsyncTransferProcess(TransferProcess):
         wait_for(lambda: rounds() > before, f"the connections of {self._arguments} to return")
 
 
+class KeyedTransferProcess(AsyncTransferProcess):
+    """A client that repeats its transfers, also those of its killed predecessors."""
+
+    module = "tests.contrib.keyed_transfers"
+
+    def _unanswered(self) -> set[int]:
+        reported = self.reported
+        answered = *reported["committed"], *reported["repeated"], *reported["unexpected"]
+        return set(reported["asked"]).difference(answered)
+
+    def start(self) -> None:
+        self._arguments = *self._arguments[:3], ",".join(map(str, self._unanswered()))
+        super().start()
+
+    def finish(self) -> None:
+        self._seeds = repeat("last")
+        self.restart()
+        wait_for(lambda: self.read() or not self._unanswered(), "an answer for each key")
+        self.kill()
+
+
+PROGRAMS = {
+    "blocking": TransferProcess,
+    "asyncio": AsyncTransferProcess,
+    "keys": KeyedTransferProcess,
+}
+
+
 class Recovery(threading.Thread):
     """A thread that recovers one database again and again.
 
@@ -222,7 +256,7 @@ class Run:
     """Two databases with their recoveries, and the clients. `exits` ends them."""
 
     def __init__(
-        self, cluster: LocalCluster, kind: str, seed: int, exits: ExitStack, *, is_async: bool
+        self, cluster: LocalCluster, kind: str, seed: int, exits: ExitStack, *, program: str
     ) -> None:
         self._cluster = cluster
         self._nodes = ",".join(f"127.0.0.1:{cluster.port + number}" for number in range(3))
@@ -238,10 +272,10 @@ class Run:
         for recovery in self._recoveries:
             exits.callback(recovery.stop)
         self._clients: list[TransferProcess] = []
-        process = AsyncTransferProcess if is_async else TransferProcess
+        process = PROGRAMS[program]
         for number in range(CLIENTS):
             log = cluster.folder.parent / f"client-{number}.log"
-            if is_async:  # each client has another pair of drivers
+            if program != "blocking":  # each client has another pair of drivers
                 databases = async_url_of(self._east, number), async_url_of(west, number // 2)
             else:
                 databases = address_of(self._east), address_of(west)
@@ -319,7 +353,7 @@ class Run:
         """Kill the clients, let recovery finish their parts, and check both databases."""
         for each in self._clients:
             each.check_pools()
-            each.kill()
+            each.finish()
         with Client(self._nodes) as client:
 
             def is_finished() -> bool:
@@ -349,9 +383,11 @@ class Run:
 
     def _check_reports(self, present: set[int]) -> None:
         """Fail if a caller was misinformed about a transfer, given those in the databases."""
-        for word in "committed", "decided-commit":
+        for word in "committed", "decided-commit", "repeated", "asked":
             lost = set(self._reported(word)) - present
             assert not lost, f"reported as {word}, but absent: {lost}"
+        twice = [key for key, times in Counter(self._reported("committed")).items() if times > 1]
+        assert not twice, f"reported as committed twice: {twice}"
         for word in "aborted", "decided-abort":
             revived = set(self._reported(word)) & present
             assert not revived, f"reported as {word}, but present: {revived}"
@@ -368,7 +404,7 @@ class Run:
 
     def counts(self) -> dict[str, Counter[str]]:
         """Return what has happened. A part counts once for each outcome that it has had."""
-        words = "begun", *OUTCOMES
+        words = "asked", "begun", *OUTCOMES
         parts = set().union(*(recovery.parts for recovery in self._recoveries))
         return {
             "transfers": Counter({word: len(self._reported(word)) for word in words}),
@@ -420,13 +456,13 @@ def _check_released(server: Server) -> None:
 
 
 def run(
-    folder: Path, kind: str, *, transfers: int, faults: int, seed: int, is_async: bool = False
+    folder: Path, kind: str, *, transfers: int, faults: int, seed: int, program: str = "blocking"
 ) -> dict[str, Counter[str]]:
     """Move money under faults, check the result, and return `Run.counts`."""
-    for driver in ASYNC_MYSQL_DRIVERS if is_async else ():
+    for driver in () if program == "blocking" else ASYNC_MYSQL_DRIVERS:
         packages.load(driver)
     with real_cluster(folder) as cluster, ExitStack() as exits:
-        running = Run(cluster, kind, seed, exits, is_async=is_async)
+        running = Run(cluster, kind, seed, exits, program=program)
         running.inject(transfers=transfers, faults=faults)
         running.check()
         return running.counts()
@@ -439,9 +475,11 @@ def main() -> None:
     parser.add_argument("--transfers", type=int, default=10_000, help="commits, at least")
     parser.add_argument("--faults", type=int, default=200)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument(
-        "--asyncio", dest="is_async", action="store_true", help="use pools, and cancel tasks"
-    )
+    for program, text in ("asyncio", "use pools, and cancel tasks"), ("keys", "also repeat them"):
+        parser.add_argument(
+            f"--{program}", dest="program", action="store_const", const=program, help=text
+        )
+    parser.set_defaults(program="blocking")
     options = vars(parser.parse_args())
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended too
     kind, start = options.pop("west"), time.monotonic()

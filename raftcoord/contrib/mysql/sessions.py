@@ -89,7 +89,7 @@ class MySql(Portable):
         return code_of(error) in codes.CONNECTION_LOST or self._is_closed()
 
     async def run(self, query: str, *values: str | float | None) -> Rows:
-        if self._is_disconnected or self._is_closed():
+        if self.is_lost:
             await self.discard_if_closed()
             raise unusable("closed")
         try:

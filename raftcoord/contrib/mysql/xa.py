@@ -37,8 +37,10 @@ from raftcoord.contrib.sql.operations.driver import Rows, unusable
 from raftcoord.contrib.sql.operations.parts import (
     Branch,
     Damaged,
+    KeyRow,
     Location,
     Parts,
+    Receipt,
     Unfinished,
     taken,
 )
@@ -50,6 +52,7 @@ GRACE: Final = 5.0
 MIN_AGE: Final = timedelta(seconds=1)
 """Age at which a prepared part may be abandoned. A live one lasts for milliseconds."""
 _MARKERS_PER_STATEMENT: Final = 500
+_KEY_ROW: Final = "where id = %s and participant = 'key'"
 
 
 def xid_of(gid: str) -> str:
@@ -279,10 +282,30 @@ class XaBranch(Branch):
                 raise Misused(text, reason="cannot-prepare") from error
             raise
 
+    async def claim_key(self, row: KeyRow) -> Receipt | None:
+        db = self._db
+        with db.explaining():
+            await db.upsert(
+                "raftcoord_steps (id, participant, cluster, transaction_id, state, result,"
+                f" unfinished, at) values (%s, 'key', %s, %s, 'done', %s, 0, {db.now})",
+                "id, participant",
+                "unfinished = 1",  # it tells a duplicate, which always rolls back
+                *row,
+            )
+            ((is_duplicate, transaction, content, age),) = await db.run(
+                f"select unfinished, transaction_id, result, {db.now} - at from raftcoord_steps"
+                f" {_KEY_ROW} for update",
+                row.id,
+            )
+        return Receipt(transaction, content, timedelta(seconds=age)) if is_duplicate else None
+
     async def prepare(self) -> None:
         db = self._db
         if not await db.has_savepoint(f"release {BLOCK}"):
             raise unusable("ended")
+        if (row := self.changed_key) is not None:
+            await db.restore_database()
+            await db.run(f"update raftcoord_steps set result = %s {_KEY_ROW}", row.content, row.id)
         wait = max(min(self._wait, self._deadline - time.monotonic()), 0)
         await self._settings.enter_async_context(db.limited(wait + GRACE, *IDLE_TIMEOUTS))
         await db.run("xa end %s", self._xid)

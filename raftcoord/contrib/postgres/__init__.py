@@ -2,6 +2,7 @@
 
 - `drivers`: psycopg, psycopg2 and asyncpg, with the operations of steps, the outbox and fences.
 - `preparing`, `parts`, `branches`: two-phase commit, by `PREPARE TRANSACTION`.
+- `keys`: the rows that make such a transaction safe to repeat.
 - `timeouts`: a transaction's timeout as a limit on its statements.
 - `blockers`: the prepared part behind which a statement has timed out.
 - `recovering`, `records`, `relay`, `databases`: recovery of the outbox and of old steps.
@@ -14,12 +15,15 @@ import sys
 from raftcoord.contrib import sql
 from raftcoord.contrib.postgres.schema import SETUP
 from raftcoord.contrib.sql import (
+    AlreadyCommitted,
     Begun,
     Damaged,
+    KeyReused,
     Part,
     Participant,
     Step,
     StepResponse,
+    TryAgain,
     async_fence,
     async_saga,
     async_send,
@@ -41,12 +45,15 @@ for _name in "fences", "outbox", "participants", "recovery", "responses", "steps
 
 __all__ = [
     "SETUP",
+    "AlreadyCommitted",
     "Begun",
     "Damaged",
+    "KeyReused",
     "Part",
     "Participant",
     "Step",
     "StepResponse",
+    "TryAgain",
     "async_fence",
     "async_saga",
     "async_send",

@@ -12,12 +12,12 @@ from datetime import timedelta
 from typing import Final
 
 from raftcoord.client import Misused
-from raftcoord.contrib.postgres import blockers, timeouts
+from raftcoord.contrib.postgres import blockers, keys, timeouts
 from raftcoord.contrib.postgres.preparing import Preparing, log
 from raftcoord.contrib.postgres.schema import SHOW_WARNINGS
 from raftcoord.contrib.postgres.timeouts import sqlstate
 from raftcoord.contrib.sql.operations import parts
-from raftcoord.contrib.sql.operations.parts import Damaged
+from raftcoord.contrib.sql.operations.parts import Damaged, KeyRow, Receipt
 
 _FEATURE_NOT_SUPPORTED: Final = "0A000"
 _UNDEFINED_OBJECT: Final = "42704"
@@ -68,6 +68,10 @@ class Branch(parts.Branch):
         if is_read_only:
             raise read_only(name)
 
+    async def claim_key(self, row: KeyRow) -> Receipt | None:
+        async with self._db.closing_if_cancelled():
+            return await keys.claim(self._db, row)
+
     async def prepare(self) -> None:
         """Prepare the transaction, after which the database can still commit or roll back.
 
@@ -78,6 +82,8 @@ class Branch(parts.Branch):
         """
         async with self._db.closing_if_cancelled():
             await self._mark()
+            if self.changed_key is not None:  # only now, because the block may have set a role
+                await keys.change(self._db, self.changed_key)
             self._may_be_prepared = True
             try:
                 with self._db.replicated():

@@ -9,7 +9,7 @@ from typing import Any, Final
 from weakref import WeakSet
 
 from raftcoord.client import Misused
-from raftcoord.contrib.postgres import branches, copies
+from raftcoord.contrib.postgres import branches, copies, keys
 from raftcoord.contrib.postgres.preparing import Preparing
 from raftcoord.contrib.postgres.schema import BRANCHES
 from raftcoord.contrib.postgres.timeouts import INSUFFICIENT_PRIVILEGE, sqlstate
@@ -25,6 +25,7 @@ _OUTCOMES: Final = {"55000": "busy", INSUFFICIENT_PRIVILEGE: "forbidden"}
 
 _ready: WeakSet[Any] = WeakSet()
 """The connections whose database has passed `check`."""
+_ready_for_keys: WeakSet[Any] = WeakSet()
 
 
 class PostgresParts(Parts):
@@ -40,6 +41,12 @@ class PostgresParts(Parts):
             await self._set_up(create=create)
             with suppress(TypeError):  # asyncpg's pool lends proxies without weak references
                 _ready.add(self._db.connection)
+
+    async def check_keys(self) -> None:
+        if self._db.connection not in _ready_for_keys:
+            await keys.create_table(self._db)
+            with suppress(TypeError):  # as in `check`
+                _ready_for_keys.add(self._db.connection)
 
     async def _set_up(self, *, create: bool) -> None:
         query = (

@@ -5,7 +5,12 @@ from __future__ import annotations
 import logging
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    contextmanager,
+)
 from typing import Any, Final, Literal, LiteralString
 
 from raftcoord.contrib.postgres import timeouts
@@ -64,6 +69,10 @@ class Preparing(Driver):
     @abstractmethod
     def names(self) -> tuple[str, str]:
         """Return the role and the database, for messages."""
+
+    @abstractmethod
+    def explain_rights(self, table: str) -> AbstractContextManager[None]:
+        """Raise Misused, with advice, if the role may not create or use the table in the block."""
 
     @abstractmethod
     async def begin_part(self, gid: str) -> None:

@@ -41,16 +41,21 @@ from raftcoord.contrib.sql.responses import StepResponse
 from raftcoord.contrib.sql.steps import Step, async_step, step
 from raftcoord.contrib.sql.tables import async_setup, setup, setup_statements
 from raftcoord.contrib.sql.transactions import Begun, async_transaction, branch, transaction
+from raftcoord.contrib.sql.two_phase.failures import TryAgain
+from raftcoord.contrib.sql.two_phase.keys import AlreadyCommitted, KeyReused
 
 __all__ = [
+    "AlreadyCommitted",
     "Backlog",
     "Begun",
     "Damaged",
     "Database",
+    "KeyReused",
     "Part",
     "Participant",
     "Step",
     "StepResponse",
+    "TryAgain",
     "async_fence",
     "async_saga",
     "async_send",

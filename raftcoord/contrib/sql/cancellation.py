@@ -19,8 +19,15 @@ REPEAT: Final = 0.2
 """Seconds between the cancellations of the work after `GRACE`. Each ends one of its waits."""
 
 
-async def uninterrupted(work: Coroutine[Any, Any, None]) -> None:
-    """Await the work to its end, and then raise the caller's cancellation, if there was one."""
+async def uninterrupted(
+    work: Coroutine[Any, Any, None], after: BaseException | None = None
+) -> None:
+    """Await the work to its end, and then raise the caller's cancellation, if there was one.
+
+    Args:
+        after: the exception that the work cleans up after. If it is a cancellation, `GRACE` counts
+            from now, because asyncio sends no second one.
+    """
     loop = asyncio.get_running_loop()
     task = loop.create_task(work)
     cancellation: asyncio.CancelledError | None = None
@@ -31,6 +38,9 @@ async def uninterrupted(work: Coroutine[Any, Any, None]) -> None:
         task.cancel()
         timer = loop.call_later(REPEAT, interrupt)
 
+    if isinstance(after, asyncio.CancelledError):
+        cancellation = after
+        timer = loop.call_later(GRACE, interrupt)
     while not task.done():
         try:
             await asyncio.wait([task])

@@ -294,6 +294,7 @@ def to_json_value(field: str, value: Any, limit: int = sys.maxsize) -> Any:
     return fields.any_value(field, stored, limit)
 
 
-def as_stored(value: Any) -> Any:
+def as_stored(value: Any, *, sorts_sets: bool = False) -> Any:
     """Return a value as it is read back from a row."""
-    return json.loads(json.dumps(msgspec.to_builtins(value, str_keys=True), allow_nan=False))
+    plain = msgspec.to_builtins(value, str_keys=True, order="deterministic" if sorts_sets else None)
+    return json.loads(json.dumps(plain, allow_nan=False))

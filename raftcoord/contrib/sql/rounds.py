@@ -18,7 +18,8 @@ from typing import Any, Final
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import entered, scope
 from raftcoord.contrib.sql.operations.driver import Driver, Fence
-from raftcoord.contrib.sql.orms.state import Sessions, check_autocommit, transaction
+from raftcoord.contrib.sql.orms.sessions import Sessions
+from raftcoord.contrib.sql.orms.state import check_autocommit, transaction
 
 _ENDS_ITSELF: Final = (
     "a poller ends its own transaction: do not commit or roll back, which would end the fence."
@@ -58,8 +59,8 @@ async def _polled(
     has_begun = False
     async with db.reporting_loss(owns_transaction=True), db.polling(timeout):
         while not has_begun:
-            with Sessions(db) as sessions, nullcontext() if writes else db.orm.without_write_lock():
-                async with transaction(db):
+            with nullcontext() if writes else db.orm.without_write_lock():
+                async with Sessions(db) as sessions, transaction(db):
                     await sessions.run_begin_hooks()
                     has_begun = await db.begin_round(fence, timeout, writes=writes)
                     if has_begun:

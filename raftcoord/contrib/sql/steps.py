@@ -17,9 +17,10 @@ from raftcoord.client import Message, Misused, StepRefused
 from raftcoord.client.json_values import warn_of_result
 from raftcoord.client.sagas import refusals
 from raftcoord.contrib.sql import databases
-from raftcoord.contrib.sql.blocking import entered, scope
+from raftcoord.contrib.sql.blocking import awaitable, entered, scope
 from raftcoord.contrib.sql.operations.driver import Barrier, Discard, Driver
-from raftcoord.contrib.sql.orms.state import Sessions, check_autocommit, savepoint, transaction
+from raftcoord.contrib.sql.orms.sessions import Sessions
+from raftcoord.contrib.sql.orms.state import check_autocommit, savepoint, transaction
 from raftcoord.contrib.sql.outbox import as_stored, to_json_value
 from raftcoord.contrib.sql.responses import StepResponse
 from raftcoord.saga_hooks import is_hook
@@ -245,16 +246,15 @@ async def _step(db: Driver, message: Message) -> AsyncIterator[Step]:
     current = None
     async with db.reporting_loss(owns_transaction=True), db.stepping(message.expires_in):
         while current is None:
-            with Sessions(db) as sessions, db.replicated():
-                async with transaction(db):
-                    await sessions.run_begin_hooks()
-                    progress = await db.lock_step(barrier, message.expires_in)
-                    if progress is None:
-                        continue
-                    current = Step(message, *progress, table=db.steps_table)
-                    with suppress(Discard):
-                        async with db.around_block(), savepoint(db), sessions.block():
-                            with current._block():
-                                yield current
-                    await db.record_step(barrier, *current._record())
+            async with Sessions(db) as sessions, awaitable(db.replicated()), transaction(db):
+                await sessions.run_begin_hooks()
+                progress = await db.lock_step(barrier, message.expires_in)
+                if progress is None:
+                    continue
+                current = Step(message, *progress, table=db.steps_table)
+                with suppress(Discard):
+                    async with db.around_block(), savepoint(db), sessions.block():
+                        with current._block():
+                            yield current
+                await db.record_step(barrier, *current._record())
     current._is_durable = True

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any
+from uuid import UUID
 
 from raftcoord import arguments
 from raftcoord.client import AsyncClient, Client
@@ -14,6 +15,8 @@ from raftcoord.contrib.sql.blocking import entered
 from raftcoord.contrib.sql.databases import asynchronous, blocking
 from raftcoord.contrib.sql.operations.parts import Damaged
 from raftcoord.contrib.sql.two_phase import joined, whole
+from raftcoord.contrib.sql.two_phase.failures import Failures
+from raftcoord.contrib.sql.two_phase.keys import Key
 from raftcoord.contrib.sql.two_phase.stages import TIMEOUT, Begun
 
 __all__ = ["TIMEOUT", "Begun", "Damaged", "async_transaction", "branch", "transaction"]
@@ -34,6 +37,8 @@ def transaction(
     guards: Iterable[Guard] = (),
     ttl: Duration = TTL,
     prefix: str = "",
+    key: str | int | UUID | None = None,
+    request: Any = None,
 ) -> Iterator[Begun]:
     """Commit the block's changes in all databases, or in none.
 
@@ -69,10 +74,16 @@ def transaction(
             wait for a lock, and in PostgreSQL each statement, unless your setting is lower.
         guards: conditions that must hold at commit; see `Client.transaction`.
         ttl: seconds after which the transaction is aborted if this process dies.
-        prefix: gives the transaction a random key that starts with this text, such as "shop/", for
-            an identity whose rules have a prefix.
+        prefix: gives the cluster's transaction a random key that starts with this text, such as
+            "shop/", for an identity whose rules have a prefix.
+        key: id that the caller sends with each repeat of one request. For 35 days, at most one
+            call with this key commits.
+        request: JSON value that says who asks for what. It is required with `key`.
 
     Raises:
+        AlreadyCommitted: the key has committed earlier, so the block has not run.
+        KeyReused: the key has committed with another `request`, so the block has not run.
+        TryAgain: with a key, this replaces those errors below that a repeat can cure.
         Misused: a database or connection cannot participate; the message says what to change.
         TransactionDecided: a guard failed or the timeout expired. Everything was rolled back.
         OutcomeUnknown: the cluster could not be reached for the decision. Prepared parts keep their
@@ -81,13 +92,16 @@ def transaction(
         Damaged: a part that should have been committed is gone.
     """
     _reject_client(client, AsyncClient, "use async_transaction()")
-    drivers = {
-        name: blocking(each, twin="async_transaction", begins=True)
-        for name, each in databases.items()
-    }
-    options = whole.Options(timeout=timeout, guards=guards, ttl=ttl, prefix=prefix)
-    with entered(whole.transaction(client, drivers, options)) as done:
-        yield done
+    checked = None if key is None and request is None else Key(key, request)
+    options = whole.Options(timeout=timeout, guards=guards, ttl=ttl, prefix=prefix, key=checked)
+    with Failures(checked) as failures:
+        drivers = {
+            name: blocking(each, twin="async_transaction", begins=True)
+            for name, each in databases.items()
+        }
+        failures.watch(drivers.values())
+        with entered(whole.transaction(client, drivers, options)) as done, failures.block(done):
+            yield done
 
 
 @asynccontextmanager
@@ -99,6 +113,8 @@ async def async_transaction(
     guards: Iterable[Guard] = (),
     ttl: Duration = TTL,
     prefix: str = "",
+    key: str | int | UUID | None = None,
+    request: Any = None,
 ) -> AsyncIterator[Begun]:
     """Commit in all databases or in none like `transaction`, on asynchronous connections.
 
@@ -117,16 +133,20 @@ async def async_transaction(
         client: client of the cluster that decides.
         databases: for each participant name, an idle connection as for `async_fence`, but not of
             SQLite.
-        timeout, guards, ttl, prefix: as for `transaction`, which also has the same errors.
+        timeout, guards, ttl, prefix, key, request: as for `transaction`, which has the same errors.
     """
     _reject_client(client, Client, "pass an AsyncClient")
-    drivers = {
-        name: await asynchronous(each, twin="transaction", begins=True)
-        for name, each in databases.items()
-    }
-    options = whole.Options(timeout=timeout, guards=guards, ttl=ttl, prefix=prefix)
-    async with whole.transaction(client, drivers, options) as done:
-        yield done
+    checked = None if key is None and request is None else Key(key, request)
+    options = whole.Options(timeout=timeout, guards=guards, ttl=ttl, prefix=prefix, key=checked)
+    with Failures(checked) as failures:
+        drivers = {
+            name: await asynchronous(each, twin="transaction", begins=True)
+            for name, each in databases.items()
+        }
+        failures.watch(drivers.values())
+        async with whole.transaction(client, drivers, options) as done:
+            with failures.block(done):
+                yield done
 
 
 @contextmanager

@@ -23,6 +23,7 @@ from tests.contrib import packages
 
 KINDS = "postgres", "mysql", "mariadb", "sqlite"
 ASYNC_DRIVERS = "asyncpg", "psycopg_async", "asyncmy", "aiomysql", "aiosqlite"
+DAY = 86_400
 _MODULES = {"mysqldb": "MySQLdb", "mysqlconnector": "mysql.connector", "psycopg_async": "psycopg"}
 _numbers = count(1)
 
@@ -51,6 +52,12 @@ def execute(connection: Any, statement: str) -> list[tuple[Any, ...]]:
     with closing(connection.cursor()) as cursor:
         cursor.execute(statement)
         return list(cursor.fetchall()) if cursor.description else []
+
+
+def age(database: Database, table: str, seconds: int, where: str = "true") -> None:
+    """Make rows in one of the library's tables older."""
+    unit = " * interval '1 second'" if database.kind == "postgres" else ""
+    database.do(f"update {database.table(table)} set at = at - {seconds}{unit} where {where}")
 
 
 def _load(driver: str) -> Any:

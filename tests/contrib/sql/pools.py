@@ -99,12 +99,14 @@ def _django_request(connection: Any) -> Iterator[Any]:
         connection.close_if_unusable_or_obsolete()
 
 
-def transaction(client: Client | AsyncClient, **programs: Program) -> Any:
+def transaction(
+    client: Client | AsyncClient, *, key: str | None = None, **programs: Program
+) -> Any:
     """Return `sql.transaction` or its twin, for `async with`."""
     databases = {name: each.connection for name, each in programs.items()}
     if isinstance(client, AsyncClient):
-        return sql.async_transaction(client, databases)
-    return awaitable(sql.transaction(client, databases))
+        return sql.async_transaction(client, databases, key=key, request=key)
+    return awaitable(sql.transaction(client, databases, key=key, request=key))
 
 
 def serve(

@@ -12,10 +12,11 @@ from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 
 from raftcoord.client import Misused
 from raftcoord.contrib import sql
-from raftcoord.contrib.mysql import xa
+from raftcoord.contrib.mysql import handover, xa
 from raftcoord.contrib.postgres import blockers
 from raftcoord.contrib.sql import cancellation
 from raftcoord.errors import OutcomeUnknown, TransactionDecided
+from tests.cluster.harness import wait_for
 from tests.contrib.helpers import absent_standby
 from tests.contrib.sql.banks import WITHDRAWAL
 from tests.contrib.sql.databases import on, through
@@ -243,7 +244,7 @@ class Canceller:
                 asyncio.get_running_loop().call_soon(self._cancel)
 
 
-@pytest.mark.parametrize(
+each_cancellation = pytest.mark.parametrize(
     ("database", "variant", "other", "mode"),
     [
         ("mariadb", "asyncmy session", "asyncpg session", "once"),
@@ -256,6 +257,9 @@ class Canceller:
     ],
     indirect=["database"],
 )
+
+
+@each_cancellation
 def test_cancellation_at_every_await(bank, variant, other, mode, raftcoord_cluster, monkeypatch):
     """Without grace, the cancellation also interrupts the commit and the clean-up."""
     if mode == "without grace":
@@ -310,6 +314,59 @@ def test_cancellation_at_every_await(bank, variant, other, mode, raftcoord_clust
         if done.decision is not None or mode != "without grace":
             assert (done.decision == "commit") == (label in committed), label
     assert len(committed) > 5, "some transactions commit although they were cancelled"
+
+
+@each_cancellation
+def test_repeat_with_a_key_after_a_cancellation_at_every_await(
+    bank, variant, other, mode, raftcoord_cluster, monkeypatch
+):
+    monkeypatch.setattr(handover, "DELAY", 0)
+    if mode == "without grace":
+        monkeypatch.setattr(cancellation, "GRACE", 0)
+        monkeypatch.setattr(cancellation, "REPEAT", 0)
+    bank.other.do("create table effects (action text)")
+    repeats = []
+
+    async def transfer(client, key, east, west):
+        try:
+            async with transaction(client, key=key, east=east, west=west) as done:
+                await east.work(key)
+                await west.work(key)
+                done.result = key
+        except sql.AlreadyCommitted as earlier:
+            repeats.append(earlier.result)
+
+    async def request(client, pools, key, canceller):
+        async with pools[0].request() as east, pools[1].request() as west:
+            await canceller.run(transfer(client, key, east, west))
+
+    def is_recovered():
+        raftcoord_cluster.advance(60)  # for a transaction that is still undecided
+        for database in bank.database, bank.other:
+            bank.recover(database)
+        return bank.database.server.prepared() == bank.other.server.prepared() == []
+
+    async def main(client):
+        async with Pool(bank.database, variant) as east, Pool(bank.other, other) as west:
+            never = Canceller(10**6, repeats=False)
+            await request(client, (east, west), "first", never)
+            for number in count():
+                canceller = Canceller(number, repeats=mode != "once")
+                task = asyncio.create_task(request(client, (east, west), str(number), canceller))
+                with suppress(asyncio.CancelledError):
+                    await task
+                assert task.cancelled() == canceller.has_cancelled, number
+                if mode == "without grace":
+                    await asyncio.to_thread(wait_for, is_recovered, "the end of all parts")
+                await request(client, (east, west), str(number), never)
+                if not task.cancelled():
+                    break
+        return number
+
+    keys = list(map(str, range(serve(raftcoord_cluster, variant, main) + 1)))
+    assert effects(bank.database) == effects(bank.other) == sorted(["first", *keys])
+    assert 5 < len(repeats) < len(keys) - 20
+    assert set(repeats) < set(keys)
 
 
 async def expect_closed_or_clean(db):

@@ -11,19 +11,13 @@ from raftcoord.contrib.sql.identity import gid_of, prefix_of
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.following import following
-from tests.contrib.sql.databases import Database, execute, on
+from tests.contrib.sql.databases import DAY, Database, age, execute, on
 from tests.contrib.sql.programs import count_rows
 from tests.contrib.sql.receivers import Outbox, outbox
 
 __all__ = ["outbox"]
-DAY = 86_400
 OLD_ROWS = 350
 """Several slices of a clean-up, and a partial one."""
-
-
-def age(database: Database, table: str, seconds: int, where: str = "true") -> None:
-    unit = " * interval '1 second'" if database.kind == "postgres" else ""
-    database.do(f"update {database.table(table)} set at = at - {seconds}{unit} where {where}")
 
 
 def test_recovery_creates_no_tables(database: Database, raftcoord_client: Client) -> None:

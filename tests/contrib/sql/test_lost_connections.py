@@ -5,6 +5,7 @@ must finish everything.
 """
 
 import asyncio
+from collections import Counter
 from contextlib import AsyncExitStack, closing, suppress
 from importlib import import_module
 from traceback import format_exception
@@ -101,6 +102,49 @@ def test_transaction(bank, variant, cutter, raftcoord_cluster):
     assert numbers(bank.database) == numbers(bank.other) == committed
     assert bank.database.server.prepared() == bank.other.server.prepared() == []
     assert unfinished(bank.client) == []
+
+
+@through(*BLOCKING, *ASYNCHRONOUS)
+def test_transaction_with_a_key(bank, variant, cutter, raftcoord_cluster, monkeypatch):
+    """Each attempt is repeated. A caller needs to know only the library's exceptions."""
+    monkeypatch.setattr(handover, "DELAY", 0)
+    bank.other.do("create table effects (action text)")
+    outcomes = Counter()
+
+    async def transfer(client, pools, key):
+        outcome = "again"  # if the pool's own statement is cut
+        with suppress(Exception):
+            async with pools[0].request() as east, pools[1].request() as west:
+                try:
+                    async with transaction(client, key=key, east=east, west=west) as done:
+                        await east.work(key)
+                        await west.work(key)
+                        done.result = key
+                    outcome = "committed"
+                except sql.AlreadyCommitted as earlier:
+                    outcome = "repeated" if earlier.result == key else "wrong result"
+                except sql.TryAgain:
+                    outcome = "again"
+                except Exception as error:  # noqa: BLE001
+                    outcome = "".join(format_exception(error))
+        return outcome
+
+    async def main(client):
+        other = "asyncpg pool" if is_async(variant) else "connection"
+        async with Pool(cutter.database, variant) as east, Pool(bank.other, other) as west:
+            assert await transfer(client, (east, west), "first") == "committed"
+            for number, cut in enumerate(cutter.cuts()):
+                with cutter.cutting(*cut):
+                    first = await transfer(client, (east, west), str(number))
+                if bank.database.server.prepared():
+                    bank.recover_released()
+                pair = first, await transfer(client, (east, west), str(number))
+                assert pair in (("again", "committed"), ("committed", "repeated")), first
+                outcomes[first] += 1
+
+    serve(raftcoord_cluster, variant, main)
+    assert (outcomes["again"] > 10, outcomes["committed"] > 1) == (True, True)
+    assert numbers(bank.database) == numbers(bank.other) == list(range(outcomes.total()))
 
 
 @through("postgres psycopg session", "postgres django", "mariadb pymysql session", "mysql mysqldb")
@@ -340,9 +384,13 @@ def test_djangos_atomic_fails_although_the_loss_was_caught(database, cutter):
     assert effects(database) == ["next"]
 
 
-@through("postgres asyncpg session", "postgres psycopg_async", "mariadb asyncmy session")
+@pytest.mark.parametrize("is_in_block", [False, True])
+@through(
+    *("postgres asyncpg session", "postgres psycopg_async", "postgres psycopg_async session"),
+    *("postgres asyncpg", "mariadb asyncmy session", "mysql aiomysql"),
+)
 def test_a_frozen_database_does_not_hold_a_cancelled_request(
-    bank, variant, cutter, raftcoord_cluster, monkeypatch
+    bank, variant, cutter, raftcoord_cluster, monkeypatch, is_in_block
 ):
     monkeypatch.setattr(cancellation, "GRACE", 0.1)
 
@@ -354,6 +402,8 @@ def test_a_frozen_database_does_not_hold_a_cancelled_request(
                         await db.execute(WITHDRAWAL)
                         cutter.is_frozen = True
                         limit.reschedule(asyncio.get_running_loop().time() + 0.05)
+                        if is_in_block:
+                            await asyncio.Event().wait()
             cutter.is_frozen = False
             assert done.decision == "abort"
             async with pool.request() as db, transaction(client, east=db):

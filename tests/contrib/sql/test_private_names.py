@@ -18,6 +18,9 @@ OWNERS = {
     "_commit_impl": Connection,
     "_rollback_impl": Connection,
     "_connections": SessionTransaction,
+    "_take_snapshot": SessionTransaction,
+    "_remove_snapshot": SessionTransaction,
+    "_restore_snapshot": SessionTransaction,
     "_sessions": session_module,
 }
 

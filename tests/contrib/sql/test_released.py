@@ -6,8 +6,8 @@ from raftcoord.client import GuardFailed, Saga
 from raftcoord.contrib import sql
 from tests.cluster.harness import wait_for
 from tests.contrib.sql.banks import WITHDRAWAL, each_xa
-from tests.contrib.sql.databases import on
-from tests.contrib.sql.programs import DO, UNDO, apply, effects
+from tests.contrib.sql.databases import DAY, age, on
+from tests.contrib.sql.programs import DO, UNDO, apply, count_rows, effects
 from tests.released import V0_6_0, V0_7_0, each_release_since, output_of, released_build
 
 each_release = each_release_since(V0_6_0)
@@ -88,6 +88,19 @@ def test_this_build_continues_from_the_released_rows(database, run_released, raf
     assert effects(database) == ["undo"]
     with pytest.raises(GuardFailed):
         sql.fence(db, name="ä", token=1)
+
+
+@each_release
+@on("mariadb")
+def test_the_releases_recovery_keeps_a_key_for_35_days(database, run_released, raftcoord_cluster):
+    with raftcoord_cluster.client() as client:
+        with sql.transaction(client, {"east": database.connect()}, key="a", request=1):
+            pass
+    raftcoord_cluster.advance(2 * DAY)
+    for days, rows in (34, 1), (2, 0):
+        age(database, "steps", days * DAY)
+        run_released("sql.recover(client, db)")
+        assert count_rows(database, "steps") == rows
 
 
 @each_release

@@ -153,6 +153,11 @@ class Driver(ABC):
         text = f"the connection has a transaction already: {self.orm.remedy_for_transaction}"
         return Misused(text, reason="in-transaction")
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether the connection is known to be closed, by either side."""
+        return self._is_disconnected or self._is_closed()
+
     @abstractmethod
     def _is_closed(self) -> bool:
         """Return whether the driver knows the connection to be closed."""

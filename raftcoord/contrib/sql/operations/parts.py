@@ -58,6 +58,29 @@ class Location(NamedTuple):
     database: str
     server: Server | None
 
+    def is_same(self, other: Location) -> bool:
+        """Return whether two connections that are open now lead to the same database."""
+        if self.server is None or other.server is None:
+            return self == other
+        return self.database == other.database and self.server.is_same_run(other.server)
+
+
+class KeyRow(NamedTuple):
+    """The row of a transaction's key in the table of steps. Its `content` is JSON."""
+
+    id: str
+    cluster: str
+    transaction: int
+    content: str
+
+
+class Receipt(NamedTuple):
+    """A `KeyRow` that an earlier transaction has committed."""
+
+    transaction: int
+    content: str
+    age: timedelta
+
 
 class _Meta(msgspec.Struct):
     """The `meta` of a transaction, with one item per participant in each list."""
@@ -88,10 +111,12 @@ class Branch(ABC):
     Attributes:
         gid: its name.
         log: the logger of its kind of database.
+        changed_key: if set, `prepare` writes it over the row of `claim_key`.
     """
 
     gid: str
     log: logging.Logger
+    changed_key: KeyRow | None = None
 
     @abstractmethod
     async def begin(self, deadline: float) -> None:
@@ -100,6 +125,10 @@ class Branch(ABC):
         Args:
             deadline: `time.monotonic()` at the transaction's timeout.
         """
+
+    @abstractmethod
+    async def claim_key(self, row: KeyRow) -> Receipt | None:
+        """Insert a key's row, or return the committed one. Wait for one that is not committed."""
 
     @abstractmethod
     async def prepare(self) -> None:
@@ -133,6 +162,10 @@ class Parts(ABC):
     @abstractmethod
     async def check(self) -> None:
         """Create missing tables. Raise Misused, with advice, if the database cannot take part."""
+
+    async def check_keys(self) -> None:
+        """Create the table for keys, unless `check` does."""
+        return
 
     @abstractmethod
     async def locate(self) -> Location:

@@ -3,7 +3,8 @@
 - `wrappers`: the driver's connection behind theirs.
 - `alchemy`, `django`: what each must learn of the statements beneath it, and of a lost connection.
 - `alchemy_private`: the private names of SQLAlchemy that this needs.
-- `state`: their unflushed objects, savepoints and commit hooks in the library's transactions.
+- `state`: the transactions and savepoints of the library, as each ORM must see them.
+- `sessions`: the objects and commit listeners of SQLAlchemy's sessions in those.
 - `begin_hooks`: SQLAlchemy's hooks at the start of a transaction.
 - `endings`: SQLAlchemy's own commit or rollback after a two-phase transaction.
 """

@@ -92,6 +92,31 @@ def expire_alone(state: Any, session: Any) -> None:
     state.parents = parents  # or a flush would take a child that has been moved for an orphan
 
 
+def check_session(session: Any) -> None:
+    """Raise Misused if a session's transaction lacks a name of the next three functions."""
+    if (transaction := session.get_transaction()) is not None:
+        for name in "_take_snapshot", "_remove_snapshot", "_restore_snapshot":
+            _private(transaction, name)
+
+
+def forget_flushes(session: Any) -> None:
+    """Keep a later rollback from reverting the objects that a session has flushed so far."""
+    if (transaction := session.get_transaction()) is not None:
+        _private(transaction, "_take_snapshot")()
+
+
+def pass_flushes_up(savepoint: Any) -> None:
+    """Let a session's transaction revert the objects of its savepoint, as its commit would."""
+    _private(savepoint, "_remove_snapshot")()
+
+
+def revert_flushes(session: Any) -> None:
+    """Do to the objects what `Session.rollback` does, but leave the session's transaction open."""
+    if (transaction := session.get_transaction()) is not None:
+        _private(transaction, "_restore_snapshot")()
+        forget_flushes(session)
+
+
 def intercept_ending(connection: Any, handler: Callable[[str, Callable[[], None]], None]) -> None:
     """Call `handler(verb, end)` in place of the next commit or rollback of a `Connection`.
 

@@ -29,7 +29,9 @@ async def branch(
 ) -> AsyncIterator[None]:
     """Run the block as a participant's part, vote, and apply the decision."""
     parts = db.parts()
-    async with stages.with_orms([db]) as block:
+    done = stages.Begun()
+    done.id = number
+    async with stages.with_orms([db], done) as block:
         await parts.check()
         before = client.transaction_state(number)
         if before["decision"] == "abort":
@@ -60,8 +62,6 @@ async def branch(
             state = _await_decision(client, number, participant, wait)
             if state["decision"] == "abort":
                 await stages.acknowledge_abort(client, before, participant)
-            done = stages.Begun()
-            done.id = number
             done.decision = state["decision"]
             await stages.apply_decision(client, done, {participant: part})
         finally:

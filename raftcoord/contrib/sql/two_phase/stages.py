@@ -34,16 +34,19 @@ class Begun:
             such a database is closed now if it was lost, and always on MySQL.
         decision: `"commit"` or `"abort"` once the block has ended, or None if that is unknown. It
             also tells the outcome after a cancellation, or an error of a commit hook.
+        result: JSON value of at most 1 MiB. If the transaction has a key, set it in the block, and
+            each repeat finds it in `AlreadyCommitted.result`.
     """
 
     def __init__(self) -> None:
         self.id = 0
         self.left: list[str] = []
         self.decision: str | None = None
+        self.result: Any = None
 
 
 @scope
-async def with_orms(databases: Collection[Driver]) -> AsyncIterator[Block]:
+async def with_orms(databases: Collection[Driver], done: Begun) -> AsyncIterator[Block]:
     """Enclose the life of the parts in these databases, and yield the user's `Block`.
 
     Each context manager must end after those below it:
@@ -56,7 +59,9 @@ async def with_orms(databases: Collection[Driver]) -> AsyncIterator[Block]:
     async with AsyncExitStack() as stack:
         for db in databases:
             await stack.enter_async_context(db.reporting_loss(owns_transaction=True))
-        block = stack.enter_context(two_phase(databases))
+        block = await stack.enter_async_context(
+            two_phase(databases, is_decided_to_commit=lambda: done.decision == "commit")
+        )
         for db in databases:
             await stack.enter_async_context(db.reporting_loss(owns_transaction=False))
         yield block

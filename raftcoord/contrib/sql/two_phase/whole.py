@@ -25,12 +25,13 @@ from raftcoord.client.options import Duration, TransactionFields
 from raftcoord.client.sagas.adapters import resolve
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.cancellation import uninterrupted
-from raftcoord.contrib.sql.identity import fetch_prefix, gid_of
+from raftcoord.contrib.sql.identity import cluster_in, fetch_prefix, gid_of
 from raftcoord.contrib.sql.operations.driver import Driver
-from raftcoord.contrib.sql.operations.parts import Branch, meta_of
+from raftcoord.contrib.sql.operations.parts import Branch, Location, meta_of
 from raftcoord.contrib.sql.two_phase import stages
+from raftcoord.contrib.sql.two_phase.keys import Key
 from raftcoord.contrib.sql.two_phase.stages import TIMEOUT, Begun
-from raftcoord.errors import OutcomeUnknown
+from raftcoord.errors import OutcomeUnknown, TransactionDecided
 
 
 class Options(NamedTuple):
@@ -40,6 +41,7 @@ class Options(NamedTuple):
     guards: Iterable[Guard]
     ttl: Duration
     prefix: str
+    key: Key | None
 
 
 @scope
@@ -49,15 +51,17 @@ async def transaction(
     """Commit the block's changes in all databases, or in none."""
     course = _Course(client, databases)
     parts = course.branches.values()
-    async with stages.with_orms(databases.values()) as block:
+    async with stages.with_orms(databases.values(), course.done) as block:
         try:
             deadline = await course.begin(options)
             async with stages.run_and_prepare(
                 block, parts, number=course.done.id, deadline=deadline, finish=course.finish
             ):
                 yield course.done
+                if options.key is not None:
+                    options.key.store(course.done.result)
         except BaseException as error:
-            await course.finish(course.abort(error))
+            await course.finish(course.abort(error), after=error)
             raise
         else:
             await course.finish(course.decide())
@@ -83,9 +87,11 @@ class _Course:
         self._in_cluster = AsyncExitStack()
         """Leaving it commits in the cluster, or rolls back there after an exception."""
 
-    async def finish(self, work: Coroutine[Any, Any, None]) -> None:
-        """Await work that a cancellation must not interrupt."""
-        await (uninterrupted(work) if isinstance(self._client, AsyncClient) else work)
+    async def finish(
+        self, work: Coroutine[Any, Any, None], after: BaseException | None = None
+    ) -> None:
+        """Await work that a cancellation must not interrupt; see `uninterrupted`."""
+        await (uninterrupted(work, after) if isinstance(self._client, AsyncClient) else work)
 
     async def begin(self, options: Options) -> float:
         """Begin in the cluster and in each database. Return `time.monotonic()` at the timeout."""
@@ -96,6 +102,8 @@ class _Course:
         for name, parts in self._parts.items():
             async with self._databases[name].closing_if_cancelled():
                 await parts.check()
+                if options.key is not None:
+                    await parts.check_keys()
                 locations.append(await parts.locate())
         fields["meta"] = meta_of(locations)
         self._begun = self._client.transaction(
@@ -113,7 +121,24 @@ class _Course:
             self.branches[name] = parts.branch(gid, expires_in=0.0, wait=TIMEOUT)
             async with self._databases[name].closing_if_cancelled():
                 await self.branches[name].begin(deadline)
+        if options.key is not None:
+            await self._claim(options.key, locations, cluster_in(prefix))
         return deadline
+
+    async def _claim(self, key: Key, locations: list[Location], cluster: str) -> None:
+        parts = dict(zip(self.branches.values(), locations, strict=True))
+        try:
+            await key.claim(parts, cluster=cluster, transaction=self.done.id)
+        except Exception as error:
+            if not any(part.is_timeout(error) for part in parts):
+                raise
+            text = (
+                "an earlier attempt with this key has not ended. If its client has died or lost the"
+                " cluster, recovery must finish it: run `raftcoord worker --database`"
+            )
+            raise TransactionDecided(
+                text, id=self.done.id, state="aborted", decision="abort", reason="timeout"
+            ) from error
 
     async def abort(self, error: BaseException) -> None:
         """Roll back before the vote. The databases come first, because others wait for them."""

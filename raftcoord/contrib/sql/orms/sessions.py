@@ -1,0 +1,237 @@
+"""SQLAlchemy's sessions in a transaction that this library ends.
+
+After a failure, a session's objects must be as after `session.rollback()`. Otherwise a retry's
+`add` inserts nothing, because the object still counts as stored.
+
+The library cannot call that method. It would close the user's `with session.begin()`, and a
+`Connection` that the user has passed, so no retry could follow inside them. A savepoint of the
+session does the job only within the block: it must be released before the commit, which can still
+fail, and it omits the changes from before the block. So the session's own transaction keeps the
+record of all flushed objects until the outcome is known, and then reverts or forgets them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import ExitStack, suppress
+from functools import partial
+from importlib import import_module
+from typing import Any, Self
+from weakref import WeakSet
+
+from raftcoord.client import Misused
+from raftcoord.contrib.sql.blocking import scope
+from raftcoord.contrib.sql.cancellation import uninterrupted
+from raftcoord.contrib.sql.operations.driver import Driver
+from raftcoord.contrib.sql.orms import alchemy, alchemy_private, begin_hooks
+
+_had_block: WeakSet[Any] = WeakSet()
+"""The sessions' transactions in which a two-phase transaction has run."""
+
+
+class Sessions:
+    """The SQLAlchemy sessions that use some connections, during one transaction.
+
+    Enter it around the transaction, and `block` around the user's code inside the transaction.
+
+    Args:
+        has_committed: returns whether the work is kept despite an exception, such as a
+            cancellation after the decision.
+    """
+
+    def __init__(self, *databases: Driver, has_committed: Callable[[], bool] = bool) -> None:
+        self._is_async = any(db.is_async for db in databases)
+        self._drivers = [db.connection for db in databases]
+        self._wrappers = wrappers_of(databases)
+        self._has_committed = has_committed
+        self._savepoints: list[Any] = []
+        self._sessions = self._find()  # a session that loses its connection is not found again
+        self._hooks_before: dict[Any, list[Any]] | None = None
+        """The commit listeners at the start of the block; None until then."""
+        self._is_discarded = False
+
+    async def __aenter__(self) -> Self:
+        for session in self._sessions:
+            alchemy_private.check_session(session)
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        for wrapper in self._wrappers:
+            begin_hooks.mark_due(wrapper)
+        if error is None or self._has_committed():
+            for session in self._sessions:
+                alchemy_private.forget_flushes(session)
+        if error is not None and not self._is_discarded:
+            # A refusal leaves the user's own transaction open.
+            is_refused = isinstance(error, Misused) and error.fields["reason"] == "in-transaction"
+            is_rolled_back = not (is_refused or self._has_committed())
+            await self._call(partial(self._discard, is_rolled_back=is_rolled_back))
+
+    async def run_begin_hooks(self) -> None:
+        """Run SQLAlchemy's begin hooks in the transaction that the library has just begun."""
+        for wrapper in self._wrappers:
+            await self._call(partial(begin_hooks.run_before_transaction, wrapper))
+
+    @scope
+    async def block(self, *, is_two_phase: bool = False) -> AsyncIterator[None]:
+        """Flush the sessions at the end of the block, or discard their changes if it raises."""
+        try:
+            if is_two_phase:
+                await self._call(self._expire_stale)
+            await self._call(self._begin)
+            yield
+            await self._call(self._flush)
+        except BaseException as error:
+            work = self._call(self._roll_back)
+            # Each interrupted rollback would cost a session its connection.
+            await (uninterrupted(work, error) if is_two_phase and self._is_async else work)
+            raise
+
+    async def _call(self, method: Callable[[], None]) -> None:
+        if self._wrappers or self._sessions or self._find():
+            await alchemy.call(method, is_async=self._is_async)
+        else:  # SQLAlchemy may not be installed
+            method()
+
+    def _find(self) -> set[Any]:
+        return {each for each in alchemy_private.all_sessions() if _uses(each, self._drivers)}
+
+    def _expire_stale(self) -> None:
+        """Expire the objects of an earlier block, as its commit would, or an update could be lost.
+
+        Not at the end of that block: programs read those objects afterwards, even once detached.
+        """
+        for session in self._find():
+            if session.get_transaction() in _had_block and session.expire_on_commit:
+                changed = session.dirty | session.deleted
+                for each in list(session.identity_map.values()):
+                    state = import_module("sqlalchemy").inspect(each)
+                    if each not in changed:
+                        alchemy_private.expire_alone(state, session)
+                    elif names := list(state.unmodified):
+                        session.expire(each, names)
+            if session.in_transaction():
+                _had_block.add(session.get_transaction())
+
+    def _begin(self) -> None:
+        sessions = self._find()
+        self._sessions |= sessions
+        self._hooks_before = {}
+        for session in self._sessions:
+            self._hooks_before[session] = [
+                hook for hooks in _hooks(session) for hook in hooks.listeners
+            ]
+            # The connection was idle, so those flushes have committed, as in autocommit mode.
+            alchemy_private.forget_flushes(session)
+        for session in sessions:
+            # After a failed flush, a session rolls back: to this savepoint, so that the block can
+            # still refuse. A session that is bound to a connection leaves savepoints to its owner.
+            if not _is_on(session.bind, self._drivers):
+                self._savepoints.append(session.begin_nested())
+
+    def _flush(self) -> None:
+        for savepoint in self._savepoints:
+            if savepoint.session.get_nested_transaction() is not savepoint or (
+                not savepoint.is_active
+            ):
+                text = (
+                    "the block's SQLAlchemy session was rolled back, or has an open savepoint: to"
+                    " continue after a failed flush, put it in `with session.begin_nested()`"
+                )
+                raise Misused(text, reason="ended")
+        sessions = self._find()
+        self._sessions |= sessions
+        for session in sessions:
+            session.flush()
+            session.flush()  # an after_flush hook may have added changes
+        while self._savepoints:
+            # Not commit(), which would call the after_commit hooks before the real commit.
+            for on_connection in alchemy_private.on_connections(self._savepoints[-1]):
+                on_connection.commit()
+            alchemy_private.pass_flushes_up(self._savepoints[-1])
+            self._savepoints.pop().close()
+
+    def _roll_back(self) -> None:
+        with ExitStack() as steps:  # a cancellation must not leave a later savepoint open
+            steps.callback(self._discard, is_rolled_back=True)
+            for outer in self._savepoints:
+                # A savepoint's rollback reverts only its own objects, not those of inner ones.
+                for savepoint in reversed(_open_within(outer)):
+                    steps.callback(_roll_back_quietly, savepoint)
+            self._savepoints.clear()
+
+    def _discard(self, *, is_rolled_back: bool) -> None:
+        """Drop the sessions' changes and the commit listeners of the block."""
+        self._is_discarded = True
+        with ExitStack() as steps:  # a failing listener must not leave any object as it is
+            for session in self._sessions | self._find():
+                transaction = session.get_transaction() if is_rolled_back else None
+                if transaction is not None:
+                    steps.callback(session.dispatch.after_soft_rollback, session, transaction)
+                steps.callback(self._revert, session)
+                if transaction is not None:
+                    steps.callback(session.dispatch.after_rollback, session)
+
+    def _revert(self, session: Any) -> None:
+        if self._hooks_before is not None:
+            alchemy_private.revert_flushes(session)
+            for hooks in _hooks(session):
+                _keep_only(hooks, self._hooks_before.get(session, ()))
+        # Adding cancels a deletion. It comes first, because it cascades to new objects.
+        session.add_all(list(session.deleted))
+        for added in session.new:
+            if added in session:
+                session.expunge(added)
+        session.expire_all()
+
+
+def _open_within(outer: Any) -> list[Any]:
+    """Return a session's open savepoints up to this one, innermost first."""
+    found = []
+    savepoint = outer.session.get_nested_transaction()
+    while savepoint is not None:
+        found.append(savepoint)
+        if savepoint is outer:
+            return found
+        savepoint = savepoint.parent
+    return []  # the block has ended it
+
+
+def _roll_back_quietly(savepoint: Any) -> None:
+    # It fails if the connection is lost, and must not hide the block's own exception.
+    with suppress(import_module("sqlalchemy.exc").SQLAlchemyError):
+        savepoint.rollback()
+
+
+def wrappers_of(databases: Collection[Driver]) -> list[Any]:
+    """Return SQLAlchemy's `Connection` of each database that has one."""
+    return [db.orm.wrapper for db in databases if isinstance(db.orm, alchemy.Alchemy)]
+
+
+def _uses(session: Any, drivers: Collection[object]) -> bool:
+    """Return whether a session, possibly of another thread, uses one of these connections."""
+    return any(
+        _is_on(bind, drivers) for bind in (session.bind, *alchemy_private.acquired_by(session))
+    )
+
+
+def _is_on(bind: Any, drivers: Collection[object]) -> bool:
+    is_connection = isinstance(bind, import_module("sqlalchemy.engine").Connection)
+    return is_connection and alchemy_private.driver_connection(bind) in drivers
+
+
+def _hooks(session: Any) -> tuple[Any, Any]:
+    """Return the collections of commit listeners that are registered on this very session."""
+    return session.dispatch.before_commit, session.dispatch.after_commit
+
+
+def _keep_only(hooks: Any, earlier: Collection[object]) -> None:
+    """Remove all other listeners, so that they can be registered again."""
+    kept = [hook for hook in hooks.listeners if hook in earlier]
+    if len(kept) < len(hooks.listeners):
+        # `event.remove` needs the user's function, which SQLAlchemy may have wrapped. Only `clear`
+        # also updates its registry, without which it would ignore the next `listen`.
+        for hook in kept:
+            hooks.listeners.remove(hook)
+        hooks.clear()
+        hooks.listeners.extend(kept)

@@ -1,0 +1,287 @@
+"""After a failed block, a SQLAlchemy session is as after `session.rollback()`.
+
+The same random programs run in plain transactions and in the library's, and are compared.
+"""
+
+import asyncio
+import random
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import count
+
+import pytest
+from msgspec.structs import replace
+from sqlalchemy import event, inspect, text
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, make_transient, mapped_column
+
+from raftcoord.client import Misused
+from raftcoord.contrib import sql
+from raftcoord.errors import Malformed, TransactionDecided
+from tests.contrib.sql.databases import on, through
+from tests.contrib.sql.pools import Pool, serve, transaction
+from tests.contrib.sql.programs import DO
+
+PROGRAMS = 25
+ATTEMPTS = 6
+STATES = "transient", "pending", "persistent"
+_uids = count()
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Item(Base):
+    __tablename__ = "items"
+    id: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    pieces: Mapped[int]
+
+
+@pytest.fixture
+def engine(database):
+    database.do("create table items (id int primary key, pieces int)")
+    sql.setup(database.connect())
+    return database.engine()
+
+
+@contextmanager
+def plain(session, fails_late):
+    try:
+        yield
+        session.flush()
+        if fails_late:
+            raise KeyError
+    except KeyError:
+        session.rollback()
+        raise
+    session.commit()
+
+
+def in_transaction(client):
+    @contextmanager
+    def block(session, fails_late):
+        try:
+            with sql.transaction(client, {"east": session}) as begun:
+                yield
+                if fails_late:
+                    client.attach(begun.id).rollback()
+        except TransactionDecided:
+            raise KeyError from None
+
+    return block
+
+
+@contextmanager
+def in_step(session, fails_late):
+    try:
+        with sql.step(session, replace(DO, uid=str(next(_uids)))) as step:
+            yield
+            if fails_late:
+                step.result = object()
+    except Malformed:
+        raise KeyError from None
+
+
+class Program:
+    """Random attempts on a few objects, which announces their flushes after a commit."""
+
+    def __init__(self, seed, session):
+        self.history = []
+        self._chance = random.Random(seed)
+        self._session = session
+        self._numbers = count(100)
+        self._items = [Item(id=number, pieces=0) for number in range(8)]
+        self._flushed = set()
+        self._rollbacks = 0
+        event.listen(session, "before_flush", self._collect)
+        event.listen(session, "after_rollback", self._forget)
+        event.listen(session, "after_commit", self._announce)
+
+    def _collect(self, session, *_):
+        self._flushed |= {self._items.index(item) for item in session.new}
+
+    def _forget(self, _):
+        self._rollbacks += 1
+        self._flushed.clear()
+
+    def _announce(self, session):
+        if not session.in_nested_transaction():
+            self.history.append(("announced", sorted(self._flushed)))
+            self._flushed.clear()
+
+    def _on_commit(self, session):
+        if not session.in_nested_transaction():
+            self.history.append("the block's listener")
+
+    def _states(self):
+        return [
+            next((it for it in STATES if getattr(inspect(item), it)), "gone")
+            for item in self._items
+        ]
+
+    def _change(self, *actions):
+        number = self._chance.randrange(len(self._items))
+        item, state = self._items[number], self._states()[number]
+        action = self._chance.choice(actions)
+        if action == "flush":
+            self._session.flush()
+        elif action == "savepoint":
+            savepoint = self._session.begin_nested()
+            self._change("set", "delete")
+            self._session.flush()
+            self._chance.choice((savepoint.commit, savepoint.rollback))()
+        elif state == "transient":
+            make_transient(item)  # a savepoint may have left its attributes expired
+            item.id = next(self._numbers)
+            item.pieces = 1
+            self._session.add(item)
+        elif state != "persistent" or item in self._session.deleted:
+            return
+        elif action == "delete":
+            self._session.delete(item)
+        else:
+            setattr(item, "id" if action == "move" else "pieces", next(self._numbers))
+
+    def attempt(self, block, *, is_plain, is_bound):
+        chance, session = self._chance, self._session
+        for _ in range(chance.randrange(3)):
+            self._change("set", "delete")
+        end = chance.choice(("commit", "fails early", "fails late"))
+        actions = "set", "delete", "flush", *(() if is_bound else ("move", "savepoint"))
+        try:
+            with block(session, end == "fails late"):
+                session.connection()  # without a transaction, no rollback has an event
+                session.flush()
+                for _ in range(chance.randrange(8)):
+                    self._change(*actions)
+                if chance.random() < 0.5:
+                    event.listen(session, "after_commit", self._on_commit)
+                self._rollbacks = 0
+                if end == "fails early":
+                    raise KeyError
+        except KeyError:
+            values = [inspect(item).dict.get("pieces") for item in self._items]
+            self.history.append((end, values, self._rollbacks > 0))
+            if is_plain:
+                self._drop_listener()
+            getattr(session, chance.choice(("commit", "rollback", "flush")))()
+        else:
+            if not is_plain:
+                session.commit()
+            self._drop_listener()
+        keys = [inspect(item).identity for item in self._items]
+        self.history.append((end, self._states(), keys))
+
+    def _drop_listener(self):
+        if event.contains(self._session, "after_commit", self._on_commit):
+            event.remove(self._session, "after_commit", self._on_commit)
+
+
+def history_of(database, engine, seed, block, *, is_bound):
+    database.do("delete from items")
+    with ExitStack() as stack:
+        bind = stack.enter_context(engine.connect()) if is_bound else engine
+        program = Program(seed, stack.enter_context(Session(bind, autoflush=False)))
+        for _ in range(ATTEMPTS):
+            program.attempt(block, is_plain=block is plain, is_bound=is_bound)
+            program.history.append(database.do("select * from items order by id"))
+    return program.history
+
+
+@pytest.mark.parametrize("is_bound", [False, True], ids=["own connection", "bound"])
+@pytest.mark.parametrize(
+    ("database", "kind"),
+    [
+        ("postgres", "transaction"),
+        ("mariadb", "transaction"),
+        ("postgres", "step"),
+        ("mariadb", "step"),
+    ],
+    indirect=["database"],
+)
+def test_random_programs_end_as_in_plain_transactions(
+    database, engine, raftcoord_client, kind, is_bound
+):
+    block = in_step if kind == "step" else in_transaction(raftcoord_client)
+    for seed in range(PROGRAMS):
+        expected = history_of(database, engine, seed, plain, is_bound=is_bound)
+        assert history_of(database, engine, seed, block, is_bound=is_bound) == expected, seed
+
+
+@on("postgres", "mariadb")
+def test_retries_work_inside_the_sessions_own_block(database, engine, raftcoord_client):
+    """A failure reverts neither the objects of an earlier block, nor the session's transaction."""
+    block, first, second = (
+        in_transaction(raftcoord_client),
+        Item(id=1, pieces=1),
+        Item(id=2, pieces=2),
+    )
+    with Session(engine) as session, session.begin():
+        session.add(first)
+        with block(session, False):
+            pass
+        for fails_late in True, False:
+            with suppress(KeyError), block(session, fails_late):
+                session.add_all([first, second])
+    assert database.do("select * from items order by id") == [(1, 1), (2, 2)]
+
+
+@on("postgres")
+def test_failure_reverts_the_objects_of_a_savepoint_that_is_still_open(engine, raftcoord_client):
+    with Session(engine) as session:
+        with pytest.raises(KeyError), sql.transaction(raftcoord_client, {"east": session}):
+            session.begin_nested()
+            session.add(item := Item(id=1, pieces=1))
+            session.flush()
+            raise KeyError
+        assert inspect(item).transient
+
+
+@on("postgres")
+def test_failure_before_the_block_keeps_the_listeners(engine, raftcoord_client):
+    calls = []
+    with Session(engine) as session:
+        for name in "after_rollback", "after_soft_rollback", "after_commit":
+            event.listen(session, name, lambda *_, name=name: calls.append(name))
+        with pytest.raises(Malformed), sql.transaction(raftcoord_client, {"": session}):
+            pytest.fail("the block has run")
+        session.commit()
+    assert calls == ["after_rollback", "after_soft_rollback", "after_commit"]
+
+
+@on("postgres")
+def test_refusal_of_a_busy_session_leaves_its_transaction_alone(database, engine, raftcoord_client):
+    with Session(engine) as session:
+        event.listen(session, "after_rollback", lambda _: pytest.fail("nothing was rolled back"))
+        session.add(item := Item(id=1, pieces=1))
+        session.flush()
+        with pytest.raises(Misused), sql.transaction(raftcoord_client, {"east": session}):
+            pass
+        session.commit()
+        assert inspect(item).persistent
+    assert database.do("select * from items") == [(1, 1)]
+
+
+@through("postgres asyncpg session")
+def test_cancellation_after_the_decision_keeps_the_objects(
+    database, engine, variant, raftcoord_cluster, monkeypatch
+):
+    acknowledge = sql.two_phase.stages.acknowledge
+
+    async def main(client):
+        task = asyncio.current_task()
+
+        async def cancel_and_acknowledge(*arguments):
+            task.cancel()
+            await acknowledge(*arguments)
+
+        monkeypatch.setattr(sql.two_phase.stages, "acknowledge", cancel_and_acknowledge)
+        async with Pool(database, variant) as pool, pool.request() as db:
+            with pytest.raises(asyncio.CancelledError):
+                async with transaction(client, east=db):
+                    db.connection.add(item := Item(id=1, pieces=1))
+            task.uncancel()
+            await db.connection.rollback()
+            assert inspect(item).persistent
+            assert await db.connection.scalar(text("select count(*) from items")) == 1
+
+    serve(raftcoord_cluster, variant, main)
