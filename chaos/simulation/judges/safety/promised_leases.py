@@ -106,7 +106,8 @@ class PromisedLeases(Judge):
 
 def _stated(request: Invoke, answer: dict[str, Any]) -> Iterator[tuple[Lease, float]]:
     """Yield the leases whose remaining seconds a response states."""
-    for shown in (answer, *answer.get("holders", ())):
+    holders = answer.get("holders")  # a transaction has a count of that name
+    for shown in (answer, *(holders if isinstance(holders, list) else ())):
         if (seconds := shown.get("expires_in")) is None:
             continue
         if request.kind.startswith("session."):
