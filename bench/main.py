@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import FrameType
 
+from bench import transfers
 from bench.cost.record import RECORDED, check, record
 from bench.errors import BenchError
 from bench.folders import DATA, data_folder
@@ -43,7 +44,12 @@ MANUAL = Plan(seconds=10, repeat=3, minutes=math.inf)
 NAMES = {**ALL, "stages": STAGES}
 ALIASES = {"variants": "locks"}
 """Former scenario → the one that reports its main figure."""
-SEPARATE = {"partitions": partitions.run, "workers": workers.run, "pollers": pollers.run}
+SEPARATE = {
+    "partitions": partitions.run,
+    "workers": workers.run,
+    "pollers": pollers.run,
+    "transfers": transfers.run,
+}
 """Option → the benchmark that it runs instead of the scenarios."""
 
 
@@ -224,6 +230,11 @@ def _parser() -> argparse.ArgumentParser:
         "--pollers",
         action="store_true",
         help="measure three workers of a poller with few and many keys, and their deployment",
+    )
+    parser.add_argument(
+        "--transfers",
+        action="store_true",
+        help="measure a transfer between two databases, with and without a key",
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="file for the results")
     parser.add_argument(

@@ -279,7 +279,9 @@ class UnknownParticipant(CallerError):
 
 
 class KeyReused(CallerError):
-    """The Idempotency-Key was used for another request. Fields: field, key."""
+    """The Idempotency-Key, or the `key` of `sql.transaction`, was used for another request.
+
+    Fields: field, key."""
 
     slug = "key-reused"
     status = 422

@@ -35,8 +35,11 @@ def programs() -> Path | None:
 
 
 @contextmanager
-def serving(folder: Path) -> Iterator[Server]:
-    """Run a new server with its data below `folder`. Raises BenchError."""
+def serving(folder: Path, *settings: str) -> Iterator[Server]:
+    """Run a new server with its data below `folder`, and settings as `name=value`.
+
+    Raises BenchError.
+    """
     found = programs()
     if found is None:
         raise BenchError("this benchmark needs PostgreSQL: apt-get install postgresql")
@@ -53,7 +56,7 @@ def serving(folder: Path) -> Iterator[Server]:
     if done.returncode:
         raise BenchError(f"initdb failed; try another --data: {done.stderr.strip()}")
     port = str(free_port(1))
-    options = "-D", str(data), "-h", HOST, "-p", port, "-k", ""
+    options = "-D", str(data), "-h", HOST, "-p", port, "-k", "", *(f"--{each}" for each in settings)
     command = [*as_user, str(found / "postgres"), *options]
     child = Child("postgres", command, folder / "postgres.log", data)
 

@@ -1,4 +1,4 @@
-"""The fence of docs/guides/databases.md. test_postgres.py runs the rest of it."""
+"""The fence of docs/guides/databases.md."""
 
 from contextlib import closing
 from pathlib import Path
@@ -11,7 +11,7 @@ from raftcoord.testing import MemoryCluster
 from tests.contrib import mysql_server
 from tests.project.reader import examples
 
-FENCE, _ = examples("docs/guides/databases.md")
+(FENCE,) = examples("docs/guides/databases.md")
 
 
 def follow(cluster: MemoryCluster, fence: str) -> None:

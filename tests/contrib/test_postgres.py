@@ -113,20 +113,17 @@ def test_a_rollback_reply_to_prepare_is_an_error(bank: Bank) -> None:
 def test_the_documented_examples_run(
     bank: Bank, raftcoord_cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Follow the guide; the examples of the reference continue its program."""
+    """The later examples of the reference continue its first program."""
     monkeypatch.setenv("PGUSER", "postgres")
     monkeypatch.setenv("PGHOST", str(bank.servers[0].folder))
     monkeypatch.setenv("PATH", str(programs()), prepend=os.pathsep)
     address = raftcoord_cluster.address
     reader = Reader(tmp_path, int(address.rpartition(":")[2]))
-    *_, setup, (_, program), (_, recovery) = code_blocks("guides/databases.md")
-    reader.follow(*setup)
+    reader.follow(*code_blocks("reference/databases.md")[0])
     run: dict[str, Any] = {}
-    exec(program.replace("localhost:8080", address), run)
-    reader.follow("sh", f"export RAFTCOORD_NODES={address}\n{recovery}")
     for code in examples("docs/reference/databases.md"):
         if "flask" not in code:
-            exec(code, run)
+            exec(code.replace("localhost:8080", address), run)
     assert run["stock"].execute("select pieces from parts").fetchall() == [(2,)]
     assert run["orders"].execute("select id from orders").fetchall() == [(42,), (43,), (44,)]
     assert unfinished(raftcoord_cluster.address) == []

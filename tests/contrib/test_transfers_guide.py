@@ -8,10 +8,11 @@ import pytest
 
 from tests.contrib.environment import Environment
 from tests.contrib.servers import USER, Server
-from tests.project.reader import examples
+from tests.project.reader import code_blocks, examples
 from tests.project.runner import ROOT
 
-FASTAPI, DJANGO = examples("docs/guides/transfers.md")
+FASTAPI, DJANGO, TOTAL = examples("docs/guides/transfers.md")
+(RECOVERY,) = (code for kind, code in code_blocks("guides/transfers.md") if kind == "sh")
 PACKAGES = "fastapi", "httpx", "django", "psycopg", "psycopg-binary", "sqlalchemy[asyncio]"
 TABLES = """
 create table accounts (name text primary key, balance int);
@@ -45,7 +46,7 @@ class Account(models.Model):
 URLS = """
 from django.urls import path
 from bank.views import transfer
-urlpatterns = [path("transfer/<to>/<int:amount>", transfer)]
+urlpatterns = [path("transfers/<uuid:id>", transfer)]
 """
 
 
@@ -57,6 +58,8 @@ def test_responses_match_the_databases(tmp_path: Path) -> None:
     (project / "bank").mkdir(parents=True)
     files = {
         "main.py": FASTAPI,
+        "total.py": TOTAL,
+        "recovery.sh": f"exec {RECOVERY}",
         "bank/views.py": DJANGO,
         "bank/settings.py": SETTINGS,
         "bank/models.py": MODELS,
@@ -74,4 +77,4 @@ def test_responses_match_the_databases(tmp_path: Path) -> None:
                 db.execute(TABLES)
         variables = {"PGHOST": str(server.folder), "PGUSER": USER}
         variables["DJANGO_SETTINGS_MODULE"] = "bank.settings"
-        assert "10 passed" in environment.run("-m", "pytest", str(project), **variables)
+        assert "12 passed" in environment.run("-m", "pytest", str(project), **variables)

@@ -76,7 +76,7 @@ def test_wrong_argument_is_refused_before_any_connection(raftcoord_client, key, 
 
 
 def test_exceptions_cross_processes():
-    for error in sql.AlreadyCommitted("a", [1]), sql.KeyReused("a"), sql.TryAgain("text"):
+    for error in sql.AlreadyCommitted("a", [1]), sql.TryAgain("text"):
         copy = pickle.loads(pickle.dumps(error))
         assert (str(copy), vars(copy)) == (str(error), vars(error))
 

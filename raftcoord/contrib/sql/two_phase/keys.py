@@ -23,7 +23,7 @@ from raftcoord import arguments
 from raftcoord.contrib.sql.clean_up import STEP_RETENTION
 from raftcoord.contrib.sql.operations.parts import Branch, Damaged, KeyRow, Location, Receipt
 from raftcoord.contrib.sql.outbox import as_stored
-from raftcoord.errors import Malformed
+from raftcoord.errors import KeyReused, Malformed
 
 MAX_RESULT: Final = 1 << 20
 """Bytes of a result as JSON. MySQL closes the connection if a statement exceeds a few MiB."""
@@ -46,24 +46,6 @@ class AlreadyCommitted(Exception):
 
     def __str__(self) -> str:
         return f"the transaction with the key {arguments.shown(self.key)} has already committed"
-
-
-class KeyReused(Exception):
-    """Raised instead of running the block, because the key has committed with another `request`.
-
-    Attributes:
-        key: the transaction's key, as text.
-    """
-
-    def __init__(self, key: str) -> None:
-        super().__init__(key)
-        self.key = key
-
-    def __str__(self) -> str:
-        return (
-            f"the key {arguments.shown(self.key)} has committed with another request: use a new"
-            " key for a new request, and the same `request` for each repeat"
-        )
 
 
 class _Content(msgspec.Struct):
@@ -131,7 +113,11 @@ class Key:
         receipt = next(filter(None, receipts))
         first = _Content(**json.loads(receipt.content))
         if first.request != self._content.request:
-            return KeyReused(self.text)
+            text = (
+                f"the key {arguments.shown(self.text)} has committed with another request: use a"
+                " new key for a new request, and the same `request` for each repeat"
+            )
+            return KeyReused(text, field="key", key=self.text)
         for database, found in zip(self._content.databases, receipts, strict=True):
             if not found and database in first.databases and receipt.age < _KEPT_EVERYWHERE:
                 return Damaged(
