@@ -42,7 +42,8 @@ MAX_ERROR: Final = 200
 MAX_KEY: Final = 50
 _SETTINGS: Final = {"partitions": PARTITIONS, "handoff": True}
 _URL_QUERY: Final = re.compile(r"(?<=\?)[^\s=?]+=\S*")
-_URL_PASSWORD: Final = re.compile(r"(?<=://)\S{0,1000}@")
+_URL_PASSWORD: Final = re.compile(r"(?<=://)(?:[^\s/:]*:(?!\d+/)\S{0,1000}|[^\s/]*)@")
+"""A password may contain `@` and `/`, whereas a path with `@` follows a host or a port."""
 _log = logging.getLogger("raftcoord.pollers")
 
 

@@ -12,11 +12,17 @@ So the work runs in a task of its own, and the caller waits for it through all c
 import asyncio
 from collections.abc import Coroutine
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 GRACE: Final = 5.0
 """Seconds for which a cancelled caller waits. A frozen database must not hold it forever."""
 REPEAT: Final = 0.2
 """Seconds between the cancellations of the work after `GRACE`. Each ends one of its waits."""
+MIN_GRACE: Final = 1.0
+"""Seconds for a clean-up that begins after `GRACE`, in which a healthy database can roll back."""
+
+_deadlines: WeakKeyDictionary[asyncio.CancelledError, float] = WeakKeyDictionary()
+"""The time of the event loop at which the `GRACE` of each cancellation ends."""
 
 
 async def uninterrupted(
@@ -26,7 +32,7 @@ async def uninterrupted(
 
     Args:
         after: the exception that the work cleans up after. If it is a cancellation, `GRACE` counts
-            from now, because asyncio sends no second one.
+            without a second one, which asyncio does not send, and is shared by all its clean-ups.
     """
     loop = asyncio.get_running_loop()
     task = loop.create_task(work)
@@ -40,13 +46,15 @@ async def uninterrupted(
 
     if isinstance(after, asyncio.CancelledError):
         cancellation = after
-        timer = loop.call_later(GRACE, interrupt)
+        left = _deadlines.setdefault(after, loop.time() + GRACE) - loop.time()
+        timer = loop.call_later(max(left, min(GRACE, MIN_GRACE)), interrupt)
     while not task.done():
         try:
             await asyncio.wait([task])
         except asyncio.CancelledError as error:
             if cancellation is None:
                 cancellation = error
+                _deadlines[error] = loop.time() + GRACE
                 timer = loop.call_later(GRACE, interrupt)
     if timer is not None:
         timer.cancel()

@@ -114,6 +114,11 @@ def test_status_has_no_password_or_query_of_a_url(driver):
     driver.run(scenario)
 
 
+@pytest.mark.parametrize("url", ["https://host/users/a@b", "https://host:443/users/a@b"])
+def test_status_keeps_an_address_in_a_path(url):
+    assert member.published_key(url) == url
+
+
 def test_hanging_and_failing_keys_delay_no_other(driver, caplog):
     async def scenario(d):
         tenants = Tenants(d, range(203))

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
 
 from raftcoord.contrib import sql
-from tests.contrib.sql.databases import execute, through
+from raftcoord.contrib.sql import cancellation
+from tests.contrib.sql.databases import execute, on, through
 from tests.contrib.sql.programs import (
     ASYNC_ON_SERVERS,
     DO,
@@ -136,3 +137,25 @@ def test_a_lost_connection_does_not_replace_the_exception_of_the_block(database,
                     raise KeyError
 
     asyncio.run(main())
+
+
+@on("sqlite")
+def test_clean_ups_after_one_cancellation_share_its_grace(monkeypatch):
+    monkeypatch.setattr(cancellation, "GRACE", 600)
+    delays = []
+
+    async def main():
+        loop, error = asyncio.get_running_loop(), asyncio.CancelledError()
+        call_later, time = loop.call_later, loop.time
+        loop.call_later = lambda delay, call: delays.append(delay) or call_later(delay, call)
+        for elapsed in 0, 300, 900:
+            loop.time = lambda elapsed=elapsed: time() + elapsed
+            with pytest.raises(asyncio.CancelledError):
+                await cancellation.uninterrupted(asyncio.sleep(0), error)
+
+    asyncio.run(main())
+    assert delays == [
+        pytest.approx(600, abs=60),
+        pytest.approx(300, abs=60),
+        cancellation.MIN_GRACE,
+    ]

@@ -15,19 +15,21 @@ from uuid import UUID
 import psycopg
 import pytest
 from sqlalchemy import create_engine
+from sqlalchemy.exc import PendingRollbackError, ProgrammingError
 from sqlalchemy.orm import Session
 
 from raftcoord.client import Misused
 from raftcoord.contrib import sql
 from raftcoord.contrib.sql import clean_up
 from raftcoord.contrib.sql.recovery import Recovery
-from raftcoord.errors import Malformed, OutcomeUnknown, TransactionDecided
+from raftcoord.errors import GuardFailed, Malformed, OutcomeUnknown, TransactionDecided
 from tests.cluster.harness import wait_for
+from tests.contrib.helpers import absent_standby
 from tests.contrib.parts import dying_after_the_decision
 from tests.contrib.sql.banks import WITHDRAWAL, each_preparing
 from tests.contrib.sql.databases import DAY, age, execute, on, through
 from tests.contrib.sql.pools import Pool, serve, transaction
-from tests.contrib.sql.programs import Effect, count_rows, isolate
+from tests.contrib.sql.programs import Effect, count_rows, effects, isolate
 
 
 def transfer(bank, key="a", request=30, *, during=lambda: None, result="receipt", **options):
@@ -73,6 +75,25 @@ def test_repeat_gets_the_first_result_and_another_request_is_refused(bank):
 def test_wrong_argument_is_refused_before_any_connection(raftcoord_client, key, request_, message):
     with pytest.raises(Malformed, match=message):
         sql.transaction(raftcoord_client, {"east": None}, key=key, request=request_).__enter__()
+
+
+@on("postgres")
+def test_first_caller_gets_the_result_in_the_form_of_a_repeat(bank):
+    with sql.transaction(bank.client, bank.both, key="a", request=30) as begun:
+        begun.result = {"price": Decimal("1.10")}
+    assert begun.result == transfer(bank) == {"price": "1.10"}
+    with pytest.raises(Misused, match="inside the block"):
+        begun.result = "too late"
+
+
+@on("postgres")
+def test_guard_that_has_ended_hides_no_commit(bank):
+    with bank.client.lock("accounts") as grant:
+        transfer(bank, guards=[grant])
+    assert transfer(bank, guards=[grant]) == "receipt"
+    with pytest.raises(GuardFailed):
+        transfer(bank, "b", guards=[grant], during=lambda: pytest.fail("the block has run"))
+    assert (transfer(bank, "b"), bank.amounts()) == ("moved", [40, 160])
 
 
 def test_exceptions_cross_processes():
@@ -160,6 +181,56 @@ def test_database_that_gives_no_connection_is_a_passing_fault(database, raftcoor
     full.dispose()
 
 
+@on("postgres")
+def test_errors_that_only_look_like_passing_ones_propagate(bank):
+    def attempt(db):
+        return sql.transaction(bank.client, {"east": db}, key="a", request=1)
+
+    with pytest.raises(psycopg.OperationalError, match="65535"), attempt(bank.east):
+        bank.east.execute(f"select 1 in ({', '.join(['%s'] * 70_000)})", [1] * 70_000)
+    session = bank.database.connect("session")
+    session.add(Effect(action="without a table"))
+    with suppress(ProgrammingError):
+        session.flush()
+    with pytest.raises(PendingRollbackError):
+        attempt(session).__enter__()
+
+
+@pytest.mark.parametrize("is_bound", [False, True])
+@pytest.mark.parametrize(
+    "fault", ["raise lock_not_available", "perform pg_terminate_backend(pg_backend_pid())"]
+)
+@on("postgres")
+def test_session_is_repeated_after_a_passing_fault_in_its_first_flush(
+    bank, tables, fault, is_bound
+):
+    def attempt():
+        session.add(effect)
+        with sql.transaction(bank.client, {"east": session}, key="a", request=1):
+            pass
+
+    bank.database.do(
+        f"create function fail() returns trigger language plpgsql as 'begin {fault}; end'",
+        "create trigger fail before insert on effects execute function fail()",
+    )
+    engine, effect = bank.database.engine(), Effect(action="once")
+    with engine.connect() as connection, Session(connection if is_bound else engine) as session:
+        with pytest.raises(sql.TryAgain):
+            attempt()
+        bank.database.do("drop trigger fail on effects")
+        attempt()
+    assert effects(bank.database) == ["once"]
+
+
+@on("postgres")
+def test_prepare_that_no_standby_has_confirmed_is_a_passing_fault(bank):
+    with sql.transaction(bank.client, {"east": bank.east}, key="first", request=1):
+        pass
+    with absent_standby(bank.database.server), pytest.raises(sql.TryAgain, match="canceling wait"):
+        with sql.transaction(bank.client, {"east": bank.east}, key="a", request=1):
+            pass
+
+
 @on("postgres", "mariadb")
 def test_repeats_on_a_lost_connection_end(bank):
     kill = "select pg_terminate_backend(pg_backend_pid())"
@@ -206,15 +277,15 @@ def test_concurrent_duplicates_commit_once(bank):
 
 @each_preparing
 def test_duplicate_takes_over_from_an_attempt_that_rolls_back(bank, rivals):
-    duplicates = []
-
-    def fail_under_a_duplicate():
-        duplicates.append(rivals.start(lambda _: transfer(bank)))
-        raise KeyError
+    def withdraw(db):
+        with sql.transaction(bank.client, {"east": db}, key="a", request=30):
+            execute(db, WITHDRAWAL)
 
     with pytest.raises(KeyError):
-        transfer(bank, during=fail_under_a_duplicate)
-    assert (duplicates[0].result(60), bank.amounts()) == ("moved", [70, 130])
+        with sql.transaction(bank.client, {"east": bank.east}, key="a", request=30):
+            duplicate = rivals.start(withdraw)
+            raise KeyError
+    assert (duplicate.result(60), bank.amount()) == (None, 70)
 
 
 @pytest.mark.parametrize("first", [0, 1])
@@ -232,9 +303,16 @@ def test_repeat_is_answered_only_when_every_database_has_committed(bank, first):
 @on("postgres")
 def test_repeat_of_a_half_lost_commit_is_no_success(bank):
     transfer(bank)
-    bank.other.do("delete from raftcoord.steps")
-    with pytest.raises(sql.Damaged, match="lacks its part"):
+    bank.other.do(
+        "create table saved as select * from raftcoord.steps",
+        "delete from raftcoord.steps",
+        "update raftcoord.database set id = 'that of a restored copy'",
+    )
+    with pytest.raises(sql.Damaged, match="west lacks its part"):
         transfer(bank)
+    bank.other.do("insert into raftcoord.steps select * from saved")
+    assert transfer(bank) == "receipt"
+    bank.other.do("delete from raftcoord.steps")
     age(bank.database, "steps", 35 * DAY)  # now the other row may just have been cleaned up
     assert transfer(bank) == "receipt"
 

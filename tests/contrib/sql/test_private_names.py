@@ -19,7 +19,6 @@ OWNERS = {
     "_rollback_impl": Connection,
     "_connections": SessionTransaction,
     "_take_snapshot": SessionTransaction,
-    "_remove_snapshot": SessionTransaction,
     "_restore_snapshot": SessionTransaction,
     "_sessions": session_module,
 }

@@ -11,6 +11,7 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 from sqlalchemy import event, inspect, text
+from sqlalchemy.exc import DataError
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, make_transient, mapped_column
 
 from raftcoord.client import Misused
@@ -18,9 +19,9 @@ from raftcoord.contrib import sql
 from raftcoord.errors import Malformed, TransactionDecided
 from tests.contrib.sql.databases import on, through
 from tests.contrib.sql.pools import Pool, serve, transaction
-from tests.contrib.sql.programs import DO
+from tests.contrib.sql.programs import DO, Effect, effects
 
-PROGRAMS = 25
+PROGRAMS = 60
 ATTEMPTS = 6
 STATES = "transient", "pending", "persistent"
 _uids = count()
@@ -234,6 +235,46 @@ def test_failure_reverts_the_objects_of_a_savepoint_that_is_still_open(engine, r
             session.flush()
             raise KeyError
         assert inspect(item).transient
+
+
+@pytest.mark.parametrize("fails_in_flush", [False, True])
+@on("postgres")
+def test_object_from_before_the_block_keeps_its_attributes(
+    engine, raftcoord_client, fails_in_flush
+):
+    with Session(engine) as session:
+        session.add(item := Item(id=1, pieces=1))
+        with (
+            pytest.raises((KeyError, DataError)),
+            sql.transaction(raftcoord_client, {"a": session}),
+        ):
+            item.pieces = 2**40 if fails_in_flush else 2
+            session.flush()
+            raise KeyError
+        assert (inspect(item).transient, item.id) == (True, 1)
+
+
+@on("postgres")
+def test_sessions_other_database_keeps_step_with_its_objects(
+    new_database, engine, raftcoord_client
+):
+    """That database takes no part, so only the session's own commit ends its transaction."""
+    other = new_database("postgres")
+    other.do("create table effects (action text primary key)")
+    block, before, inside = in_transaction(raftcoord_client), Effect(action="a"), Effect(action="b")
+    with Session(engine, binds={Effect: other.engine()}) as session:
+        session.add(before)
+        session.flush()
+        with block(session, False):
+            pass
+        session.rollback()
+        session.add(before)
+        session.flush()
+        for fails_late in True, False:
+            with suppress(KeyError), block(session, fails_late):
+                session.add_all([before, inside])
+        session.commit()
+    assert effects(other) == ["a", "b"]
 
 
 @on("postgres")

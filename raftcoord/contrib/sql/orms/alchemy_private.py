@@ -93,28 +93,20 @@ def expire_alone(state: Any, session: Any) -> None:
 
 
 def check_session(session: Any) -> None:
-    """Raise Misused if a session's transaction lacks a name of the next three functions."""
+    """Raise Misused if a session's transaction lacks a name of the next two functions."""
     if (transaction := session.get_transaction()) is not None:
-        for name in "_take_snapshot", "_remove_snapshot", "_restore_snapshot":
+        for name in "_take_snapshot", "_restore_snapshot":
             _private(transaction, name)
 
 
-def forget_flushes(session: Any) -> None:
-    """Keep a later rollback from reverting the objects that a session has flushed so far."""
-    if (transaction := session.get_transaction()) is not None:
-        _private(transaction, "_take_snapshot")()
+def forget_flushes(transaction: Any) -> None:
+    """Keep a session's outermost transaction from reverting the objects that it has flushed."""
+    _private(transaction, "_take_snapshot")()
 
 
-def pass_flushes_up(savepoint: Any) -> None:
-    """Let a session's transaction revert the objects of its savepoint, as its commit would."""
-    _private(savepoint, "_remove_snapshot")()
-
-
-def revert_flushes(session: Any) -> None:
-    """Do to the objects what `Session.rollback` does, but leave the session's transaction open."""
-    if (transaction := session.get_transaction()) is not None:
-        _private(transaction, "_restore_snapshot")()
-        forget_flushes(session)
+def revert_objects(transaction: Any) -> None:
+    """Do to the objects what the rollback of a session's transaction does, but send nothing."""
+    _private(transaction, "_restore_snapshot")()
 
 
 def intercept_ending(connection: Any, handler: Callable[[str, Callable[[], None]], None]) -> None:

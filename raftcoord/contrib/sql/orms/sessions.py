@@ -4,10 +4,12 @@ After a failure, a session's objects must be as after `session.rollback()`. Othe
 `add` inserts nothing, because the object still counts as stored.
 
 The library cannot call that method. It would close the user's `with session.begin()`, and a
-`Connection` that the user has passed, so no retry could follow inside them. A savepoint of the
-session does the job only within the block: it must be released before the commit, which can still
-fail, and it omits the changes from before the block. So the session's own transaction keeps the
-record of all flushed objects until the outcome is known, and then reverts or forgets them.
+`Connection` that the user has passed, so no retry could follow inside them. Instead, a savepoint of
+the session records the block's objects, and stays open until the outcome is known.
+
+Within the block, the savepoint's own rollback reverts them. Afterwards, the database has released
+the savepoint, so only the objects are reverted. So are those of a session that is bound to a
+connection, which has no savepoint: the block may commit such a session.
 """
 
 from __future__ import annotations
@@ -45,6 +47,7 @@ class Sessions:
         self._wrappers = wrappers_of(databases)
         self._has_committed = has_committed
         self._savepoints: list[Any] = []
+        self._with_savepoint: set[Any] = set()
         self._sessions = self._find()  # a session that loses its connection is not found again
         self._hooks_before: dict[Any, list[Any]] | None = None
         """The commit listeners at the start of the block; None until then."""
@@ -58,14 +61,26 @@ class Sessions:
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         for wrapper in self._wrappers:
             begin_hooks.mark_due(wrapper)
-        if error is None or self._has_committed():
-            for session in self._sessions:
-                alchemy_private.forget_flushes(session)
-        if error is not None and not self._is_discarded:
-            # A refusal leaves the user's own transaction open.
-            is_refused = isinstance(error, Misused) and error.fields["reason"] == "in-transaction"
-            is_rolled_back = not (is_refused or self._has_committed())
-            await self._call(partial(self._discard, is_rolled_back=is_rolled_back))
+        if error is not None or self._savepoints:
+            await self._call(partial(self._end, error))
+
+    def _end(self, error: BaseException | None) -> None:
+        is_kept = error is None or self._has_committed()
+        # A refusal leaves the user's own transaction open.
+        is_refused = isinstance(error, Misused) and error.fields["reason"] == "in-transaction"
+        with ExitStack() as steps:
+            if not (is_kept or is_refused):
+                steps.callback(self._replace_failed_transactions)
+            for savepoint in self._savepoints:
+                steps.callback(_close, savepoint, is_kept=is_kept)
+            if error is not None and not self._is_discarded:
+                self._discard(is_rolled_back=not (is_kept or is_refused))
+
+    def _replace_failed_transactions(self) -> None:
+        """Roll back each session that a failed flush has left unusable."""
+        for session in self._sessions:
+            if not session.is_active:
+                _quietly(session.rollback)
 
     async def run_begin_hooks(self) -> None:
         """Run SQLAlchemy's begin hooks in the transaction that the library has just begun."""
@@ -121,13 +136,15 @@ class Sessions:
             self._hooks_before[session] = [
                 hook for hooks in _hooks(session) for hook in hooks.listeners
             ]
-            # The connection was idle, so those flushes have committed, as in autocommit mode.
-            alchemy_private.forget_flushes(session)
         for session in sessions:
             # After a failed flush, a session rolls back: to this savepoint, so that the block can
             # still refuse. A session that is bound to a connection leaves savepoints to its owner.
             if not _is_on(session.bind, self._drivers):
-                self._savepoints.append(session.begin_nested())
+                self._savepoints.append(_begin_before_flush(session))
+                self._with_savepoint.add(session)
+                session.flush()
+            elif session.in_transaction():  # an earlier block has committed its flushes
+                alchemy_private.forget_flushes(session.get_transaction())
 
     def _flush(self) -> None:
         for savepoint in self._savepoints:
@@ -144,12 +161,11 @@ class Sessions:
         for session in sessions:
             session.flush()
             session.flush()  # an after_flush hook may have added changes
-        while self._savepoints:
-            # Not commit(), which would call the after_commit hooks before the real commit.
-            for on_connection in alchemy_private.on_connections(self._savepoints[-1]):
-                on_connection.commit()
-            alchemy_private.pass_flushes_up(self._savepoints[-1])
-            self._savepoints.pop().close()
+        for savepoint in self._savepoints:
+            # Not its commit(), which would call the after_commit hooks before the real commit.
+            for on_connection in alchemy_private.on_connections(savepoint):
+                if _is_on(on_connection.connection, self._drivers):
+                    on_connection.commit()
 
     def _roll_back(self) -> None:
         with ExitStack() as steps:  # a cancellation must not leave a later savepoint open
@@ -157,7 +173,7 @@ class Sessions:
             for outer in self._savepoints:
                 # A savepoint's rollback reverts only its own objects, not those of inner ones.
                 for savepoint in reversed(_open_within(outer)):
-                    steps.callback(_roll_back_quietly, savepoint)
+                    steps.callback(_quietly, savepoint.rollback)
             self._savepoints.clear()
 
     def _discard(self, *, is_rolled_back: bool) -> None:
@@ -168,13 +184,22 @@ class Sessions:
                 transaction = session.get_transaction() if is_rolled_back else None
                 if transaction is not None:
                     steps.callback(session.dispatch.after_soft_rollback, session, transaction)
-                steps.callback(self._revert, session)
+                steps.callback(self._drop_changes, session)
+                if is_rolled_back and self._hooks_before is not None:
+                    steps.callback(self._revert_flushes, session)
                 if transaction is not None:
                     steps.callback(session.dispatch.after_rollback, session)
 
-    def _revert(self, session: Any) -> None:
+    def _revert_flushes(self, session: Any) -> None:
+        for savepoint in self._savepoints:
+            if savepoint.session is session:
+                alchemy_private.revert_objects(savepoint)
+        if session not in self._with_savepoint and session.in_transaction():
+            alchemy_private.revert_objects(session.get_transaction())
+            alchemy_private.forget_flushes(session.get_transaction())
+
+    def _drop_changes(self, session: Any) -> None:
         if self._hooks_before is not None:
-            alchemy_private.revert_flushes(session)
             for hooks in _hooks(session):
                 _keep_only(hooks, self._hooks_before.get(session, ()))
         # Adding cancels a deletion. It comes first, because it cascades to new objects.
@@ -183,6 +208,24 @@ class Sessions:
             if added in session:
                 session.expunge(added)
         session.expire_all()
+
+
+def _begin_before_flush(session: Any) -> Any:
+    """Begin a savepoint that also records the unflushed objects, which SQLAlchemy flushes first."""
+    session.flush = lambda: None
+    try:
+        return session.begin_nested()
+    finally:
+        del session.flush
+
+
+def _close(savepoint: Any, *, is_kept: bool) -> None:
+    """End a session's savepoint, also in its databases that take no part in the transaction."""
+    if savepoint.session.get_nested_transaction() is savepoint:
+        for on_connection in alchemy_private.on_connections(savepoint) if is_kept else ():
+            if on_connection.is_active:
+                _quietly(on_connection.commit)
+        _quietly(savepoint.close)  # rolls back where it is still active
 
 
 def _open_within(outer: Any) -> list[Any]:
@@ -197,10 +240,10 @@ def _open_within(outer: Any) -> list[Any]:
     return []  # the block has ended it
 
 
-def _roll_back_quietly(savepoint: Any) -> None:
-    # It fails if the connection is lost, and must not hide the block's own exception.
+def _quietly(end: Callable[[], object]) -> None:
+    # It fails if the connection is lost, and must not hide the outcome of the block.
     with suppress(import_module("sqlalchemy.exc").SQLAlchemyError):
-        savepoint.rollback()
+        end()
 
 
 def wrappers_of(databases: Collection[Driver]) -> list[Any]:

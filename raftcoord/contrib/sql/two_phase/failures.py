@@ -33,10 +33,12 @@ _TRANSIENT_STATES: Final = (
     "25P03",  # idle_in_transaction_session_timeout
     "25P04",  # transaction_timeout
     "40",  # a deadlock or a serialization failure
-    "53",  # resources, such as connections
+    *("53000", "53100", "53200", "53300"),  # a lack of disk space, memory or connections
     "55P03",  # a lock
     "57",  # a cancelled statement or a shutdown
 )
+_PROTOCOL_VIOLATION: Final = "08P01"
+"""A wrong number of parameters, or any error with which PgBouncer closes a connection."""
 
 
 class TryAgain(Exception):
@@ -106,23 +108,29 @@ class Failures:
         package = _package_of(error)
         if package in _ORMS:
             return self._may_pass_in_orm(error)
-        if package in _POSTGRES and (state := getattr(error, "sqlstate", None)):
+        state = getattr(error, "sqlstate", None) if package in _POSTGRES else None
+        if state and state != _PROTOCOL_VIOLATION:
             return bool(state.startswith(_TRANSIENT_STATES))
         if package in _MYSQL and (code := codes.code_of(error) or 0) > 0:
-            if code in (codes.NO_SAVEPOINT, codes.XA_STATE) and error.__context__ is not None:
-                # After a deadlock, an ORM's rollback fails, and replaces that error.
-                return self._may_pass_in_database(error.__context__)
+            if code in (codes.NO_SAVEPOINT, codes.XA_STATE):
+                return self._hides_passing_error(error)
             return code in codes.TRANSIENT
-        if package not in (*_POSTGRES, *_MYSQL) or _is_a(error, "ProgrammingError"):
-            return False
+        if package not in (*_POSTGRES, *_MYSQL):
+            return _is_a(error, "NotReplicated")
+        if _is_a(error, "ProgrammingError"):
+            return self._hides_passing_error(error)
         # asyncpg can raise the latter before it has noticed the loss.
-        return self._lacks_connection or _is_a(error, "OperationalError", "InternalClientError")
+        return self._lacks_connection or _is_a(error, "InternalClientError")
+
+    def _hides_passing_error(self, error: BaseException) -> bool:
+        """Look behind the error of an ORM's rollback, which a part does not allow."""
+        return error.__context__ is not None and self._may_pass_in_database(error.__context__)
 
     def _may_pass_in_orm(self, error: BaseException) -> bool:
         if getattr(error, "connection_invalidated", False) or _is_a(error, "TimeoutError"):
             return True  # the latter is that of SQLAlchemy's pool
         if _is_a(error, "PendingRollbackError", "TransactionManagementError"):
-            return self._lacks_connection
+            return self._databases is not None and self._lacks_connection
         wrapped = getattr(error, "orig", None) or error.__cause__
         return wrapped is not None and self._may_pass(wrapped)
 

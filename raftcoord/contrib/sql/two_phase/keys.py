@@ -53,11 +53,11 @@ class _Content(msgspec.Struct):
 
     Attributes:
         request: the digest of the request.
-        databases: the ids of all databases that have got this row.
+        databases: the number of databases that have got this row.
     """
 
     request: str
-    databases: list[str]
+    databases: int
     result: Any = None
 
     def encode(self) -> str:
@@ -84,7 +84,7 @@ class Key:
         self.text = arguments.name("key", str(key) if is_id else key)
         if not self.text.strip():
             raise Malformed("key is empty", field="key", allowed="a text that names one request")
-        self._content = _Content(request=_digest(_as_json("request", request)), databases=[])
+        self._content = _Content(request=_digest(_as_json("request", request)), databases=0)
         self._claimed: list[Branch] = []
         self._row: KeyRow
 
@@ -97,7 +97,7 @@ class Key:
             # A second connection to one database would wait for the first one's row.
             if not any(parts[part].is_same(parts[other]) for other in self._claimed):
                 self._claimed.append(part)
-        self._content.databases = [parts[part].database for part in self._claimed]
+        self._content.databases = len(self._claimed)
         self._row = KeyRow(
             id=f"key/{_digest(self.text)}",
             cluster=cluster,
@@ -118,20 +118,25 @@ class Key:
                 " new key for a new request, and the same `request` for each repeat"
             )
             return KeyReused(text, field="key", key=self.text)
-        for database, found in zip(self._content.databases, receipts, strict=True):
-            if not found and database in first.databases and receipt.age < _KEPT_EVERYWHERE:
-                return Damaged(
-                    f"transaction {receipt.transaction} has committed the key"
-                    f" {arguments.shown(self.text)}, but the database {database} lacks its part:"
-                    " it was rolled back by hand, or lost in a failover or a restore. Make that"
-                    " part's changes by hand"
-                )
+        lacking = [part for part, found in zip(self._claimed, receipts, strict=True) if not found]
+        is_incomplete = len(receipts) - len(lacking) < first.databases
+        if lacking and is_incomplete and receipt.age < _KEPT_EVERYWHERE:
+            return Damaged(
+                f"transaction {receipt.transaction} has committed the key"
+                f" {arguments.shown(self.text)}, but {lacking[0].gid.split(':', 3)[3]} lacks its"
+                " part, as after a failover, a restore, or a COMMIT inside the block. Make that"
+                " part's changes by hand, unless an operator has already done so. Then copy the"
+                f" row with the id {self._row.id} to its table of steps, which ends this error"
+            )
         return AlreadyCommitted(self.text, first.result)
 
-    def store(self, result: object) -> None:
-        """Make each part store the block's result when it is prepared. Raises Malformed."""
+    def store(self, result: object) -> Any:
+        """Make each part store the block's result. Return it as a repeat will get it.
+
+        Raises Malformed.
+        """
         if result is None:
-            return
+            return None
         text = _as_json("result", result, is_sorted=False)
         if len(text) > MAX_RESULT:
             problem = f"result has {len(text)} bytes as JSON: store an id instead"
@@ -139,6 +144,7 @@ class Key:
         self._content.result = json.loads(text)
         for part in self._claimed:
             part.changed_key = self._row._replace(content=self._content.encode())
+        return self._content.result
 
 
 def _as_json(field: str, value: object, *, is_sorted: bool = True) -> str:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iter
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from typing import Any, Final
 
-from raftcoord.client import AsyncClient, Client
+from raftcoord.client import AsyncClient, Client, Misused
 from raftcoord.client.extensions import request_with_either
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import Driver
@@ -34,15 +34,33 @@ class Begun:
             such a database is closed now if it was lost, and always on MySQL.
         decision: `"commit"` or `"abort"` once the block has ended, or None if that is unknown. It
             also tells the outcome after a cancellation, or an error of a commit hook.
-        result: JSON value of at most 1 MiB. If the transaction has a key, set it in the block, and
-            each repeat finds it in `AlreadyCommitted.result`.
     """
 
     def __init__(self) -> None:
         self.id = 0
         self.left: list[str] = []
         self.decision: str | None = None
-        self.result: Any = None
+        self._result: Any = None
+        self._is_result_stored = False
+
+    @property
+    def result(self) -> Any:
+        """JSON value of at most 1 MiB, which each repeat finds in `AlreadyCommitted.result`.
+
+        If the transaction has a key, set it inside the block; a later change raises Misused. After
+        the block, it has the form in which a repeat gets it, such as a text for a `Decimal`.
+        """
+        return self._result
+
+    @result.setter
+    def result(self, value: Any) -> None:
+        if self._is_result_stored:
+            text = (
+                "the transaction has ended, so no repeat would get this result: set it inside the"
+                " block, after a flush if it needs the id of a new object"
+            )
+            raise Misused(text, reason="ended")
+        self._result = value
 
 
 @scope

@@ -31,7 +31,7 @@ from raftcoord.contrib.sql.operations.parts import Branch, Location, meta_of
 from raftcoord.contrib.sql.two_phase import stages
 from raftcoord.contrib.sql.two_phase.keys import Key
 from raftcoord.contrib.sql.two_phase.stages import TIMEOUT, Begun
-from raftcoord.errors import OutcomeUnknown, TransactionDecided
+from raftcoord.errors import GuardFailed, OutcomeUnknown, TransactionDecided
 
 
 class Options(NamedTuple):
@@ -59,7 +59,8 @@ async def transaction(
             ):
                 yield course.done
                 if options.key is not None:
-                    options.key.store(course.done.result)
+                    course.done.result = options.key.store(course.done.result)
+                    course.done._is_result_stored = True
         except BaseException as error:
             await course.finish(course.abort(error), after=error)
             raise
@@ -106,13 +107,15 @@ class _Course:
                     await parts.check_keys()
                 locations.append(await parts.locate())
         fields["meta"] = meta_of(locations)
-        self._begun = self._client.transaction(
-            self._parts, timeout=options.timeout, guards=options.guards, ttl=options.ttl, **fields
-        )
-        if isinstance(self._begun, AsyncTransaction):
-            await self._in_cluster.enter_async_context(self._begun)
-        else:
-            self._in_cluster.enter_context(self._begun)
+        failed_guard = None
+        try:
+            await self._begin_in_cluster(options, fields)
+        except GuardFailed as error:
+            if options.key is None:
+                raise
+            # An earlier attempt may have committed while the guard still held.
+            failed_guard = error
+            await self._begin_in_cluster(options._replace(guards=()), fields)
         deadline = time.monotonic() + arguments.seconds("timeout", options.timeout)
         self.done.id = self._begun.id
         prefix = await fetch_prefix(self._client)  # of the cluster that has begun it
@@ -123,7 +126,18 @@ class _Course:
                 await self.branches[name].begin(deadline)
         if options.key is not None:
             await self._claim(options.key, locations, cluster_in(prefix))
+        if failed_guard is not None:
+            raise failed_guard
         return deadline
+
+    async def _begin_in_cluster(self, options: Options, fields: TransactionFields) -> None:
+        self._begun = self._client.transaction(
+            self._parts, timeout=options.timeout, guards=options.guards, ttl=options.ttl, **fields
+        )
+        if isinstance(self._begun, AsyncTransaction):
+            await self._in_cluster.enter_async_context(self._begun)
+        else:
+            self._in_cluster.enter_context(self._begun)
 
     async def _claim(self, key: Key, locations: list[Location], cluster: str) -> None:
         parts = dict(zip(self.branches.values(), locations, strict=True))
