@@ -59,7 +59,7 @@ class CancelledAt:
                 asyncio.current_task().cancel()
             try:
                 resume, value = self._coroutine.send, (yield future)
-            except asyncio.CancelledError as error:
+            except BaseException as error:  # noqa: BLE001
                 resume, value = self._coroutine.throw, error
 
 
