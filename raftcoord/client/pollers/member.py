@@ -42,8 +42,8 @@ MAX_ERROR: Final = 200
 MAX_KEY: Final = 50
 _SETTINGS: Final = {"partitions": PARTITIONS, "handoff": True}
 _URL_QUERY: Final = re.compile(r"(?<=\?)[^\s=?]+=\S*")
-_URL_PASSWORD: Final = re.compile(r"(?<=://)(?:[^\s/:]*:(?!\d+/)\S{0,1000}|[^\s/]*)@")
-"""A password may contain `@` and `/`, whereas a path with `@` follows a host or a port."""
+_URL_PASSWORD: Final = re.compile(r"(?<=://)\S{0,1000}@")
+"""A password may contain `@` and `/`, so a path with `@` is hidden too."""
 _log = logging.getLogger("raftcoord.pollers")
 
 
@@ -249,7 +249,7 @@ def published_key(text: str) -> str:
 
 def _without_secrets(text: str) -> str:
     """Remove the queries and passwords of URLs. The errors of HTTP clients quote both."""
-    return _URL_PASSWORD.sub("", _URL_QUERY.sub("", text))
+    return _URL_PASSWORD.sub("***@", _URL_QUERY.sub("", text))
 
 
 def _partitions_in(positions: Range) -> range:

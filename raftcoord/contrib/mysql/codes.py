@@ -21,14 +21,6 @@ DUPLICATE_XID: Final = 1440
 XA_ROLLED_BACK: Final = (1402, 1613, 1614)
 IN_TRANSACTION: Final = 1568
 CONNECTION_LOST: Final = (1927, 2006, 2013, 2055, 4031)
-TRANSIENT: Final = (
-    *(RECORD_CHANGED, DEADLOCK, *TIMEOUTS, *XA_ROLLED_BACK, *CONNECTION_LOST),
-    *(1040, 1203, 1226),  # too many connections
-    *(1053, 1317),  # a shutdown, and a killed statement
-    *(1158, 1159, 1160, 1161, 2002, 2003, 2005),  # the network
-    3572,  # NOWAIT has found a lock
-)
-"""The errors that a repeat of the transaction can cure."""
 
 
 def code_of(error: BaseException) -> int | None:

@@ -122,8 +122,9 @@ async def async_transaction(
     cancelled later, the transaction may commit, and `Begun.decision` has the outcome. Either way,
     the call first commits or rolls back in each database, and then raises the cancellation. If that
     takes more than 5 seconds, or the event loop shuts down, it closes the connections that it is
-    waiting for, and leaves their parts to `recover`. A statement that the cancellation interrupts
-    first waits as long as its driver does, which is up to 10 seconds with psycopg.
+    waiting for, and leaves their parts to `recover`; the other databases get a further second.
+    A statement that the cancellation interrupts first waits as long as its driver does, which is up
+    to 10 seconds with psycopg.
 
     Example:
         async with sql.async_transaction(client, {"orders-db": orders, "stock-db": stock}):

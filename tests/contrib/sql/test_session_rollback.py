@@ -7,11 +7,12 @@ import asyncio
 import random
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
 from sqlalchemy import event, inspect, text
-from sqlalchemy.exc import DataError
+from sqlalchemy.exc import DataError, DBAPIError
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, make_transient, mapped_column
 
 from raftcoord.client import Misused
@@ -100,9 +101,10 @@ class Program:
     def _collect(self, session, *_):
         self._flushed |= {self._items.index(item) for item in session.new}
 
-    def _forget(self, _):
-        self._rollbacks += 1
-        self._flushed.clear()
+    def _forget(self, session):
+        if not session.in_nested_transaction():
+            self._rollbacks += 1
+            self._flushed.clear()
 
     def _announce(self, session):
         if not session.in_nested_transaction():
@@ -275,6 +277,30 @@ def test_sessions_other_database_keeps_step_with_its_objects(
                 session.add_all([before, inside])
         session.commit()
     assert effects(other) == ["a", "b"]
+
+
+@pytest.mark.filterwarnings("error::sqlalchemy.exc.SAWarning")
+@on("postgres")
+def test_failure_in_the_sessions_other_database_aborts(
+    database, new_database, engine, raftcoord_client
+):
+    other = new_database("postgres").engine()
+    with (
+        Session(engine, binds={Effect: other}) as session,
+        pytest.raises(DBAPIError, match="aborted"),
+    ):
+        with sql.transaction(raftcoord_client, {"east": session}):
+            session.add(Item(id=1, pieces=1))
+            with suppress(DBAPIError):
+                session.get(Effect, "without a table")
+    assert database.do("select * from items") == []
+
+
+@on("postgres")
+def test_block_keeps_a_mock_of_flush(engine, raftcoord_client):
+    with Session(engine) as session, patch.object(session, "flush", wraps=session.flush) as mock:
+        with sql.transaction(raftcoord_client, {"east": session}):
+            assert session.flush is mock
 
 
 @on("postgres")

@@ -106,7 +106,7 @@ def forget_flushes(transaction: Any) -> None:
 
 def revert_objects(transaction: Any) -> None:
     """Do to the objects what the rollback of a session's transaction does, but send nothing."""
-    _private(transaction, "_restore_snapshot")()
+    _private(transaction, "_restore_snapshot")(dirty_only=transaction.nested)
 
 
 def intercept_ending(connection: Any, handler: Callable[[str, Callable[[], None]], None]) -> None:

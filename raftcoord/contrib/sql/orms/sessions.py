@@ -51,6 +51,7 @@ class Sessions:
         self._sessions = self._find()  # a session that loses its connection is not found again
         self._hooks_before: dict[Any, list[Any]] | None = None
         """The commit listeners at the start of the block; None until then."""
+        self._is_releasing = False
         self._is_discarded = False
 
     async def __aenter__(self) -> Self:
@@ -71,10 +72,11 @@ class Sessions:
         with ExitStack() as steps:
             if not (is_kept or is_refused):
                 steps.callback(self._replace_failed_transactions)
-            for savepoint in self._savepoints:
-                steps.callback(_close, savepoint, is_kept=is_kept)
             if error is not None and not self._is_discarded:
-                self._discard(is_rolled_back=not (is_kept or is_refused))
+                steps.callback(self._discard, is_rolled_back=not (is_kept or is_refused))
+            # These run first, because a listener may ignore a rollback inside a savepoint.
+            for savepoint in self._savepoints:
+                steps.callback(_keep if is_kept else _undo_released, savepoint)
 
     def _replace_failed_transactions(self) -> None:
         """Roll back each session that a failed flush has left unusable."""
@@ -161,16 +163,22 @@ class Sessions:
         for session in sessions:
             session.flush()
             session.flush()  # an after_flush hook may have added changes
+        self._is_releasing = True
         for savepoint in self._savepoints:
             # Not its commit(), which would call the after_commit hooks before the real commit.
             for on_connection in alchemy_private.on_connections(savepoint):
                 if _is_on(on_connection.connection, self._drivers):
                     on_connection.commit()
+                else:  # its savepoint lasts until the outcome, but its failure must abort now
+                    on_connection.connection.begin_nested().commit()
 
     def _roll_back(self) -> None:
         with ExitStack() as steps:  # a cancellation must not leave a later savepoint open
             steps.callback(self._discard, is_rolled_back=True)
             for outer in self._savepoints:
+                if self._is_releasing:
+                    steps.callback(_undo_released, outer)
+                    continue
                 # A savepoint's rollback reverts only its own objects, not those of inner ones.
                 for savepoint in reversed(_open_within(outer)):
                     steps.callback(_quietly, savepoint.rollback)
@@ -191,9 +199,6 @@ class Sessions:
                     steps.callback(session.dispatch.after_rollback, session)
 
     def _revert_flushes(self, session: Any) -> None:
-        for savepoint in self._savepoints:
-            if savepoint.session is session:
-                alchemy_private.revert_objects(savepoint)
         if session not in self._with_savepoint and session.in_transaction():
             alchemy_private.revert_objects(session.get_transaction())
             alchemy_private.forget_flushes(session.get_transaction())
@@ -212,20 +217,33 @@ class Sessions:
 
 def _begin_before_flush(session: Any) -> Any:
     """Begin a savepoint that also records the unflushed objects, which SQLAlchemy flushes first."""
+    own = vars(session).get("flush")  # such as a test's mock
     session.flush = lambda: None
     try:
         return session.begin_nested()
     finally:
         del session.flush
+        if own is not None:
+            session.flush = own
 
 
-def _close(savepoint: Any, *, is_kept: bool) -> None:
+def _keep(savepoint: Any) -> None:
     """End a session's savepoint, also in its databases that take no part in the transaction."""
     if savepoint.session.get_nested_transaction() is savepoint:
-        for on_connection in alchemy_private.on_connections(savepoint) if is_kept else ():
+        for on_connection in alchemy_private.on_connections(savepoint):
             if on_connection.is_active:
                 _quietly(on_connection.commit)
-        _quietly(savepoint.close)  # rolls back where it is still active
+        _quietly(savepoint.close)
+
+
+def _undo_released(savepoint: Any) -> None:
+    """Roll back a session's savepoint that a database has released. SQLAlchemy would warn."""
+    if savepoint.session.get_nested_transaction() is savepoint:
+        with ExitStack() as steps:
+            steps.callback(_quietly, savepoint.close)
+            for on_connection in alchemy_private.on_connections(savepoint):
+                steps.callback(_quietly, on_connection.close)  # rolls back if it is still active
+            alchemy_private.revert_objects(savepoint)
 
 
 def _open_within(outer: Any) -> list[Any]:

@@ -19,7 +19,6 @@ from raftcoord import arguments
 from raftcoord.client import Misused
 from raftcoord.client.runtime.failure_log import one_line
 from raftcoord.client.transport.retries import is_transient
-from raftcoord.contrib.mysql import codes
 from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.contrib.sql.two_phase.keys import Key
 from raftcoord.contrib.sql.two_phase.stages import Begun
@@ -37,6 +36,15 @@ _TRANSIENT_STATES: Final = (
     "55P03",  # a lock
     "57",  # a cancelled statement or a shutdown
 )
+_TRANSIENT_NUMBERS: Final = (
+    *(1020, 1213, 1402, 1613, 1614),  # a deadlock, a changed row, or a part that was rolled back
+    *(1205, 1969, 3024, 3572),  # a lock, or a statement's timeout
+    *(1040, 1203, 1226),  # too many connections
+    *(1053, 1317, 1927),  # a shutdown, or KILL
+    *(1158, 1159, 1160, 1161, 2002, 2003, 2005, 2006, 2013, 2055, 4031),  # the connection
+)
+_FAILED_ROLLBACKS: Final = 1305, 1399
+"""MySQL's numbers for a savepoint that is gone, and for a statement that a part does not allow."""
 _PROTOCOL_VIOLATION: Final = "08P01"
 """A wrong number of parameters, or any error with which PgBouncer closes a connection."""
 
@@ -111,10 +119,10 @@ class Failures:
         state = getattr(error, "sqlstate", None) if package in _POSTGRES else None
         if state and state != _PROTOCOL_VIOLATION:
             return bool(state.startswith(_TRANSIENT_STATES))
-        if package in _MYSQL and (code := codes.code_of(error) or 0) > 0:
-            if code in (codes.NO_SAVEPOINT, codes.XA_STATE):
+        if package in _MYSQL and (number := _number_of(error)) > 0:
+            if number in _FAILED_ROLLBACKS:
                 return self._hides_passing_error(error)
-            return code in codes.TRANSIENT
+            return number in _TRANSIENT_NUMBERS
         if package not in (*_POSTGRES, *_MYSQL):
             return _is_a(error, "NotReplicated")
         if _is_a(error, "ProgrammingError"):
@@ -139,6 +147,12 @@ def _may_pass_in_cluster(error: RaftcoordError) -> bool:
     if isinstance(error, TransactionDecided):
         return error.fields.get("reason") != "guard"
     return is_transient(error) or isinstance(error, SessionGone | LimitReached)
+
+
+def _number_of(error: BaseException) -> int:
+    """Return the number of a MySQL driver's error; 0 or less if it has none."""
+    number = getattr(error, "errno", None) or next(iter(error.args), None)
+    return number if isinstance(number, int) else 0
 
 
 def _package_of(error: BaseException) -> str:

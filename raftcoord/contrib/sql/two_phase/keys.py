@@ -125,8 +125,9 @@ class Key:
                 f"transaction {receipt.transaction} has committed the key"
                 f" {arguments.shown(self.text)}, but {lacking[0].gid.split(':', 3)[3]} lacks its"
                 " part, as after a failover, a restore, or a COMMIT inside the block. Make that"
-                " part's changes by hand, unless an operator has already done so. Then copy the"
-                f" row with the id {self._row.id} to its table of steps, which ends this error"
+                " part's changes by hand, unless they are in a database that this call has"
+                " replaced, or an operator has already made them. Then copy the row with the id"
+                f" {self._row.id} to its table of steps, which ends this error"
             )
         return AlreadyCommitted(self.text, first.result)
 
