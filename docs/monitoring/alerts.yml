@@ -49,6 +49,14 @@ groups:
           summary: "The disk of {{ $labels.instance }} hangs, so the node counts for no majority."
           what_to_do: "Check its volume, and stop no other node. The node resumes automatically."
 
+      - alert: RaftcoordProcessorShort
+        expr: avg_over_time(raftcoord_processor_short[10m]) > 0.5
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has been short of processor time for most of 10 minutes, so leases can expire."
+          what_to_do: "Give the node a core of its own: raise its container's quota, or move other programs away. If its own work fills a core, reduce the load."
+
       - alert: RaftcoordFileDamaged
         expr: increase(raftcoord_damaged_files_total[1h]) > 0
         labels: {severity: ticket}

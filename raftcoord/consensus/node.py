@@ -37,6 +37,7 @@ from raftcoord.consensus.raft.interfaces import StateMachine
 from raftcoord.consensus.raft.pending import BAD_MEMBER, NO_LEADER, Done, Outcome, refused
 from raftcoord.consensus.raft.raft import Raft
 from raftcoord.consensus.raft.reads import ReadDone
+from raftcoord.consensus.raft.repair import CANNOT_WRITE, is_denied
 from raftcoord.consensus.rules.membership import Configuration, Member
 from raftcoord.consensus.settings import MemberAddress, NodeSettings
 from raftcoord.consensus.slowness import RECORD_THRESHOLD
@@ -221,7 +222,13 @@ class Node:
                 # This job follows the running sync. An operator who has just put a copy in the
                 # folder's place is likely to restart the node before `Repair` has noticed.
                 ended = self._loop.create_future()
-                self._environment.run(self._journal.guard_copy(), lambda *_: ended.set_result(None))
+
+                def done(_: None, error: BaseException | None) -> None:
+                    if is_denied(error):
+                        _log.error("%s: %s. %s", self.settings.id, error, CANNOT_WRITE)
+                    ended.set_result(None)
+
+                self._environment.run(self._journal.guard_copy(), done)
                 await asyncio.wait([ended], timeout=HANG)
 
     # Public interface.

@@ -20,6 +20,7 @@ A node must not acknowledge into lost files for that long, so it also looks for 
 second.
 """
 
+import errno
 import logging
 from collections.abc import Collection
 from functools import partial
@@ -36,6 +37,16 @@ RETRY_DELAY: Final = 2.0
 """Seconds between the end of one attempt and the start of the next."""
 LOOK_INTERVAL: Final = 1.0
 """Seconds between two looks for the folders, while no file is damaged."""
+CANNOT_WRITE: Final = (
+    "This node can neither write its folder again nor mark a copy of it as outdated, so never"
+    " restart it on a copy. Put the original folder back, or follow the runbook 'Replace lost or"
+    " damaged data'"
+)
+
+
+def is_denied(error: BaseException | None) -> bool:
+    """Return whether the node may not write at its path, as under `ProtectSystem=strict`."""
+    return isinstance(error, OSError) and error.errno in (errno.EROFS, errno.EACCES, errno.EPERM)
 
 
 class Repair:
@@ -122,7 +133,7 @@ class Repair:
                 return
             with core.stop_on_error():
                 if log.folder in displaced and log.folders.restorations > restorations:
-                    self._note_adoption()
+                    self._note_adoption(has_succeeded=error is None)
                 # The node has kept running during the look. If it needs a new file by now, or is
                 # writing one, the look does not prove that a restart would find everything. Nor
                 # does a look that has skipped files. It may suspend the journal, but not resume it.
@@ -142,16 +153,17 @@ class Repair:
     def _take_next_step(self, error: BaseException | None, *, was_suspended: bool) -> None:
         """After a look, report its error, look again to guard a stale copy, or begin a repair."""
         if error is not None:
-            self._log_failure(str(error))
+            self._log_failure(f"{error}. {CANNOT_WRITE}" if is_denied(error) else str(error))
         elif self._core.log.is_suspended and not was_suspended:
             self._look()
         elif self._is_attempt_due():
             self._attempt()
 
-    def _note_adoption(self) -> None:
-        """Record that the folder at the journal's path is this node's again, and warn of a copy."""
-        text = "%s: writing to %s again; if it was moved, never start on the moved copy"
-        _log.warning(text, self._core.me, self._core.log.folder)
+    def _note_adoption(self, *, has_succeeded: bool) -> None:
+        """Record that the folder at the journal's path may be a new one, and warn of a copy."""
+        if has_succeeded:
+            text = "%s: writing to %s again; if it was moved, never start on the moved copy"
+            _log.warning(text, self._core.me, self._core.log.folder)
         self._has_adopted = True
 
     def _lacks_any(self, missing: list[str]) -> bool:

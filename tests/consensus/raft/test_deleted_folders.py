@@ -1,5 +1,6 @@
 """A member whose folders are deleted or replaced acknowledges nothing until it has healed."""
 
+import errno
 from itertools import count
 from random import Random
 
@@ -306,6 +307,22 @@ def test_other_data_at_the_path_is_neither_adopted_nor_changed(other: str) -> No
     before = disk.list(JOURNAL)
     catch_up(world)
     assert (world["B"].core.log.is_suspended, disk.list(JOURNAL)) == (True, before)
+
+
+@pytest.mark.parametrize("leaves_copy", [False, True])
+def test_member_that_may_not_write_at_its_path_names_the_runbook_once(
+    leaves_copy: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def deny(*_: object, **options: object) -> None:
+        raise OSError(errno.EROFS, "Read-only file system")
+
+    world = cluster()
+    displace(world, "data", is_deleted=True, leaves_copy=leaves_copy)
+    for method in "make_dir", "open":
+        monkeypatch.setattr(world.disks["B"], method, deny)
+    catch_up(world)
+    assert caplog.text.count("Replace lost or damaged data") == 1
+    assert "writing to" not in caplog.text
 
 
 def test_member_without_its_snapshot_waits_until_it_can_write_another() -> None:
