@@ -3,7 +3,8 @@
 The text between `<!-- bench: NAMES -->` and `<!-- /bench -->` is replaced. NAMES are scenarios,
 the tables of `bench.report.manual`, `all`, `machine`, `stages`, or `brief` for the README. `all`
 also writes plots into a folder named after the page. Only `bench.soak` fills the section `soak`,
-and only `--stalls`, `--partitions`, `--workers` and `--pollers` the sections with their names.
+and only `--stalls`, `--partitions`, `--workers`, `--pollers` and `--transfers` the sections with
+their names.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from bench.report.tables import Grid, grid, machine, remarks, stages
 
 _MARK = re.compile(r"<!-- bench: ([\w, ]+) -->")
 _PLACE = re.compile(r"(<!-- bench: ([\w, ]+) -->\n).*?(<!-- /bench -->)", re.DOTALL)
-_SEPARATE = ("soak", "stalls", "partitions", "workers", "pollers", "keys", "many_keys")
+_SEPARATE = ("soak", "stalls", "partitions", "workers", "pollers", "transfers", "keys", "many_keys")
 """Sections for which a complete run has no figures."""
 _TERMINAL_ONLY = ("idle", "load", "")
 """Labels of the details that a page leaves out. The lines without a label list single errors."""

@@ -22,7 +22,7 @@ PREMATURE_HANDOVER = """
 from raftcoord.client.pollers.schedule import Schedule
 
 release = Schedule.release
-Schedule.release = lambda self, partitions, force: release(self, partitions, force=True)
+Schedule.release = lambda self, force: release(self, force=True)
 """
 
 

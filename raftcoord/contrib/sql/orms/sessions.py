@@ -14,6 +14,8 @@ connection, which has no savepoint: the block may commit such a session.
 
 from __future__ import annotations
 
+import asyncio
+import sys
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -144,7 +146,7 @@ class Sessions:
             if not _is_on(session.bind, self._drivers):
                 self._savepoints.append(_begin_before_flush(session))
                 self._with_savepoint.add(session)
-                session.flush()
+                _flush_session(session)
             elif session.in_transaction():  # an earlier block has committed its flushes
                 alchemy_private.forget_flushes(session.get_transaction())
 
@@ -161,8 +163,8 @@ class Sessions:
         sessions = self._find()
         self._sessions |= sessions
         for session in sessions:
-            session.flush()
-            session.flush()  # an after_flush hook may have added changes
+            _flush_session(session)
+            _flush_session(session)  # an after_flush hook may have added changes
         self._is_releasing = True
         for savepoint in self._savepoints:
             # Not its commit(), which would call the after_commit hooks before the real commit.
@@ -213,6 +215,21 @@ class Sessions:
             if added in session:
                 session.expunge(added)
         session.expire_all()
+
+
+def _flush_session(session: Any) -> None:
+    """Flush, and raise a cancellation also if SQLAlchemy's failed rollback has replaced it."""
+    outer = sys.exception()
+    try:
+        session.flush()
+    except import_module("sqlalchemy.exc").SQLAlchemyError as error:
+        # In SQLAlchemy 2.0, a second cancellation leaves a closed connection in use.
+        earlier = error.__context__
+        while earlier is not None and earlier is not outer:
+            if isinstance(earlier, asyncio.CancelledError):
+                raise earlier from None
+            earlier = earlier.__context__
+        raise
 
 
 def _begin_before_flush(session: Any) -> Any:
