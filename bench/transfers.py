@@ -24,7 +24,7 @@ from raftcoord.contrib import sql
 SECTION: Final = "transfers"
 """The name of the table in a page of the manual."""
 MAX_RATIO: Final = 1.3
-ROUNDS: Final = 7
+ROUNDS: Final = 15
 TRANSFERS: Final = 200
 """Transfers of each case in a round."""
 PLAIN, KEYED, WITH_RESULT = CASES = "without a key", "with a key", "with a key and a result"
