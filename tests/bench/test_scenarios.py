@@ -102,5 +102,5 @@ def test_scenarios_measure_a_real_system(system: str, tmp_path: Path) -> None:
     assert [one for one in found.figures if one.value <= 0 and one.scenario != "memory"] == []
     if system == OURS:
         assert {name: set(dict(found.cases(name))) for name in CASES} == CASES
-        assert [20 < spent["process"] < 100_000 for spent in found.stages.values()] == [True, True]
+        assert 0 < found.stages["a follower"]["process"] < found.stages["the leader"]["process"]
     assert main([str(tmp_path / "last.json"), "--plots", str(tmp_path / "plots")]) == 0
