@@ -15,6 +15,7 @@ import click
 from rich.cells import cell_len, set_cell_size
 
 from raftcoord import arguments, cluster_name
+from raftcoord.cli.posix import other_owner
 from raftcoord.client import Client
 from raftcoord.client.extensions import each_page, request
 from raftcoord.client.locks import owners
@@ -176,14 +177,8 @@ def refuse_as_root(path: str) -> None:
 
     The owner would be unable to read the files that root creates there.
     """
-    if os.geteuid() != 0 or not os.path.exists(path) or not (owner := os.stat(path).st_uid):
+    if (name := other_owner(path)) is None:
         return
-    import pwd  # not available on Windows
-
-    try:
-        name = pwd.getpwuid(owner).pw_name
-    except KeyError:
-        name = f"'#{owner}'"
     raise ConfigInvalid(
         f"{path} belongs to user {name}, and files created by root would be unreadable for that"
         f" user: put `sudo -u {name}` before the command",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import quote
@@ -11,14 +12,18 @@ import click
 
 from raftcoord.cli.asking import IS_NAMESAKE, Responses, View, ask_members
 from raftcoord.cli.can_stop import can_stop
-from raftcoord.cli.common import AS_JSON, echo, get, getter, show, warn, with_client
+from raftcoord.cli.common import AS_JSON, duration, echo, get, getter, show, warn, with_client
 from raftcoord.cli.reports import distinct_records
 from raftcoord.client import Client, Unavailable
 from raftcoord.client.extensions import request
-from raftcoord.errors import Overloaded
+from raftcoord.consensus.rules.levels import former_version
+from raftcoord.errors import Forbidden, Overloaded, Unauthenticated
 
 HAS_PROBLEMS = 1
+INTERVAL = 0.5
+"""Seconds between two rounds of requests while waiting."""
 _PATH = "/v1/cluster"
+_REFUSALS = (Unauthenticated, Forbidden)
 
 
 @click.group()
@@ -30,9 +35,20 @@ cluster.add_command(can_stop)
 
 
 @cluster.command("show")
+@click.option(
+    "--wait",
+    type=duration(),
+    help="Repeat for this long, until there is a leader, all members vote, and no problem is left.",
+)
+@click.option(
+    "--voters",
+    type=click.IntRange(1),
+    metavar="COUNT",
+    help="Count it as a problem if fewer members vote, as when a new node has not joined yet.",
+)
 @AS_JSON
 @with_client
-def show_cluster(client: Client, as_json: bool) -> None:
+def show_cluster(client: Client, wait: float | None, voters: int | None, as_json: bool) -> None:
     """Show all members as the leader sees them, and every problem that any of them reports.
 
     Queries all --nodes and the members that they list. Exit status 1 if there is a problem, even
@@ -40,12 +56,7 @@ def show_cluster(client: Client, as_json: bool) -> None:
     but exit 0: those about a missing memory budget, too little memory or processor time, or a
     replaced file. Before you stop a node, use `cluster can-stop` instead.
     """
-    responses = ask_members(client, _PATH, _addresses)
-    if not responses.views:
-        get(client, _PATH)  # retries for longer, and raises the most informative error
-        responses = ask_members(client, _PATH, _addresses)
-    responses.require_any()
-    found = _combined(responses)
+    found = _read(client, voters) if wait is None else wait_until_healthy(client, wait, voters)
     columns = {
         "member": getter("id"),
         "role": getter("role"),
@@ -55,12 +66,44 @@ def show_cluster(client: Client, as_json: bool) -> None:
         "level": getter("knows_level"),
         "callers": getter("http"),
         "sync": _sync_time,
+        "version": getter("version"),
     }
     show(found if as_json else found["members"], as_json, columns)
     if not as_json:
         _print_health(found)
     if found["problems"]:
         sys.exit(HAS_PROBLEMS)
+
+
+def _read(client: Client, voters: int | None) -> View:
+    responses = ask_members(client, _PATH, _addresses)
+    if not responses.views:
+        get(client, _PATH)  # retries for longer, and raises the most informative error
+        responses = ask_members(client, _PATH, _addresses)
+    responses.require_any()
+    return _combined(responses, voters or 0)
+
+
+def wait_until_healthy(client: Client, seconds: float, voters: int | None = None) -> View:
+    """Return the first view without a problem, or else the last one within `seconds`.
+
+    Args:
+        voters: the least number of voters. In any case, a member that does not vote is a problem.
+
+    Raises:
+        RaftcoordError: no node has responded in time, or the nodes reject the caller.
+    """
+    deadline = time.monotonic() + seconds
+    while True:
+        responses = ask_members(client, _PATH, _addresses)
+        is_last = time.monotonic() >= deadline
+        if responses.views:
+            found = _combined(responses, max(voters or 0, len(responses.freshest()["members"])))
+            if is_last or not found["problems"]:
+                return found
+        elif is_last or any(isinstance(one, _REFUSALS) for one in responses.errors.values()):
+            responses.require_any()
+        time.sleep(INTERVAL)
 
 
 def _sync_time(member: dict[str, Any]) -> str | None:
@@ -81,8 +124,12 @@ def _addresses(view: View) -> dict[str, str]:
     return {member["id"]: member["http"] for member in view["members"]}
 
 
-def _combined(responses: Responses) -> View:
-    """Return the leader's view, with what only other members know."""
+def _combined(responses: Responses, voters: int) -> View:
+    """Return the leader's view, with what only other members know.
+
+    Args:
+        voters: having fewer is a problem.
+    """
     found = responses.freshest()
     views = [found, *(view for _, view in sorted(responses.views.items()) if view is not found)]
     silent = [member for member in found["members"] if member["id"] not in responses.views]
@@ -92,9 +139,12 @@ def _combined(responses: Responses) -> View:
         for url, name in responses.foreign.items()
     ]
     noticed += [f"{url} is left out: it {IS_NAMESAKE}" for url in responses.namesakes]
+    if (count := sum(member["voter"] for member in found["members"])) < voters:
+        noticed.append(f"only {count} of the expected {voters} members vote")
     problems = distinct_records([*views, {"problems": noticed}], "problem")
     warnings = distinct_records(views, "warning")
     combined = found | {
+        "members": [one | {"version": _version(one, views)} for one in found["members"]],
         "problems": [record["text"] for record in problems],
         "warnings": [record["text"] for record in warnings],
         "problem_records": problems,
@@ -109,6 +159,13 @@ def _combined(responses: Responses) -> View:
             if "tolerated_failures" in view and view["leader"] == found["leader"]
         )
     return combined
+
+
+def _version(member: dict[str, Any], views: list[View]) -> str | None:
+    """Return a member's version. A leader before 0.8.0 reports none, but other members may."""
+    listed = (one for view in views for one in view["members"] if one["id"] == member["id"])
+    reported = next(filter(None, (one.get("version") for one in listed)), None)
+    return reported or former_version(member.get("knows_level"))
 
 
 def _unanswered_problems(member: dict[str, Any], responses: Responses) -> Iterator[str]:

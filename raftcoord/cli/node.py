@@ -7,9 +7,11 @@ from typing import Any, TypeVar
 
 import click
 
-from raftcoord.cli.posix import require_posix
+from raftcoord import __version__
+from raftcoord.cli.posix import other_owner, require_posix
 from raftcoord.consensus.settings import Start
-from raftcoord.errors import ConfigInvalid, RaftcoordError
+from raftcoord.errors import ConfigInvalid, RaftcoordError, printable
+from raftcoord.server import preflight
 from raftcoord.server.config.config import Config, development, load
 from raftcoord.server.config.keys import Key
 from raftcoord.server.config.sections import ACCEPTED_KEYS, KEYS
@@ -67,8 +69,17 @@ def _with_keys(command: _Command) -> _Command:
     is_flag=True,
     help="Run a single node without a configuration file, with its data in .raftcoord-dev.",
 )
+@click.option(
+    "--check",
+    is_flag=True,
+    help="Report what would stop this node from starting, and exit with the status that it would"
+    " have. Changes nothing, and works beside the running node. Run it as the node's user. It does"
+    " not verify the stored data. Warnings start with `!`, and exit 0.",
+)
 @_with_keys
-def serve(config: str | None, init: bool, join: bool, auto: bool, dev: bool, **keys: Any) -> None:
+def serve(
+    config: str | None, init: bool, join: bool, auto: bool, dev: bool, check: bool, **keys: Any
+) -> None:
     """Run a node until SIGTERM or Ctrl-C. A second signal ends its waits for peers and clients."""
     require_posix()
     given = {name.replace("__", "."): value for name, value in keys.items() if value is not None}
@@ -86,7 +97,25 @@ def serve(config: str | None, init: bool, join: bool, auto: bool, dev: bool, **k
         sys.exit(error.exit_code)
     # --dev creates its single-node cluster if it does not exist yet.
     start: Start = "init" if init or dev else "join" if join else "auto" if auto else "normal"
-    sys.exit(run(settings, start))
+    sys.exit(_check(settings, start) if check else run(settings, start))
+
+
+def _check(config: Config, start: Start) -> int:
+    """Print the findings of `serve --check`, and return the exit status."""
+    if (user := other_owner(config.data)) is not None:
+        raise click.UsageError(
+            f"{config.data} belongs to user {user}, whose rights root cannot check:"
+            f" put `runuser -u {user} --` before the command"
+        )
+    findings = preflight.check(config, start)
+    for warning in findings.warnings:
+        click.echo(f"! {printable(warning)}")
+    for fault in findings.faults:
+        click.echo(f"raftcoord: {printable(fault.text)}", err=True)
+    if findings.faults:
+        return findings.faults[0].exit_code
+    click.echo(f"{config.id} of {config.cluster} can start with version {__version__}")
+    return 0
 
 
 def _development(config: str | None, given: dict[str, Any]) -> Config:

@@ -1,5 +1,6 @@
-"""The check for commands that need more from the operating system than Windows offers."""
+"""Checks for the commands that work on a node's files, which Windows cannot run."""
 
+import os
 import sys
 
 import click
@@ -15,3 +16,15 @@ def require_posix() -> None:
             err=True,
         )
         sys.exit(1)
+
+
+def other_owner(path: str) -> str | None:
+    """Return the user who owns `path`, if this process runs as root and that is another user."""
+    if os.geteuid() != 0 or not os.path.exists(path) or not (owner := os.stat(path).st_uid):
+        return None
+    import pwd  # not available on Windows
+
+    try:
+        return pwd.getpwuid(owner).pw_name
+    except KeyError:
+        return f"'#{owner}'"

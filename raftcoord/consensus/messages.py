@@ -256,6 +256,12 @@ class SurveyAnswer(Message, frozen=True, tag="survey-answer"):
     tail_cut: bool = False
 
 
+class Version(Message, frozen=True, tag="version"):
+    """Announcement of the sender's version of raftcoord. Sent only to builds from 0.8.0 on."""
+
+    version: Annotated[str, msgspec.Meta(max_length=256)]
+
+
 class TooOld(Message, frozen=True, tag="too-old"):
     """Order to stop, because the receiver does not support the log's feature level."""
 
@@ -289,6 +295,7 @@ AnyMessage = (
     | Moved
     | Survey
     | SurveyAnswer
+    | Version
     | TooOld
     | Diverged
 )

@@ -41,6 +41,7 @@ class CoreSettings:
         forward_timeout: how long a follower waits for the response to a forwarded proposal.
         advance: builds the command that only advances the clock, given the leader's term.
         features: the feature levels of commands; None disables level checks.
+        version: the version of raftcoord that this node announces to its peers; empty for none.
         founding: builds a cluster's first command, given a random number below 2^48.
         founding_number: given the machine, returns the number below 2^44 - 2 that its cluster's
             first command has drawn, or None. The payload is that of the first entry if the machine
@@ -68,6 +69,7 @@ class CoreSettings:
     forward_timeout: float = 2.0
     advance: Callable[[int], bytes] | None = None
     features: Features | None = None
+    version: str = ""
     founding: Callable[[int], bytes] | None = None
     founding_number: Callable[[Any, bytes], int | None] | None = None
     may_free_space: Callable[[bytes], bool] = lambda _: False

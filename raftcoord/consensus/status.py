@@ -44,6 +44,7 @@ class PeerStatus:
         sync_seconds: its `NodeStatus.sync_seconds`. The leader knows that of another member, and
             so does a node that has just surveyed it, if the member runs 0.4.0 or later.
         tail_cut: whether it is known to have dropped a damaged record, and therefore does not vote.
+        version: its version of raftcoord; None if it is not connected, or that is unknown.
     """
 
     connected: bool
@@ -58,6 +59,7 @@ class PeerStatus:
     behind: Literal["slow", "memory", "disk"] | None = None
     sync_seconds: float | None = None
     tail_cut: bool = False
+    version: str | None = None
 
 
 @dataclass(frozen=True)
@@ -182,22 +184,23 @@ def _peer_status(raft: Raft, name: str, member: Member) -> PeerStatus:
             answers=True,
             sync_seconds=core.sync_seconds,
             tail_cut=core.log.tail_cut,
+            version=core.settings.version or None,
         )
     link = core.net.connection(name)
     level = None if link is None else link.level
+    status = partial(status, level=level, version=raft.versions.of(name, level))
     if core.role != LEADER:
         seconds, responsive = raft.surveys.sync_times().get(name), raft.elections.responsive_peers()
         # A member that syncs its vote sends no pre-vote message, but responds to surveys.
         answers = None if responsive is None else name in responsive or seconds is not None
         tail_cut = core.leader is None and raft.surveys.has_tail_cut(name)
-        return status(level=level, answers=answers, sync_seconds=seconds, tail_cut=tail_cut)
+        return status(answers=answers, sync_seconds=seconds, tail_cut=tail_cut)
     follower, match = core.followers[name], raft.replication.position(peer_node(name))
     answers = name in raft.replication.responding_peers()
     is_behind = is_connected and not follower.full and _lacks_old_entries(raft, name)
     return status(
         match=match,
         lag=None if match is None else core.log.last_index - match,
-        level=level,
         full=follower.full,
         answers=answers,
         behind=(follower.outrun or ("slow" if answers else None)) if is_behind else None,

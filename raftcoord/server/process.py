@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 
+from raftcoord import __version__
 from raftcoord.commands import LEVELS, Levels, may_free_space
 from raftcoord.consensus.bootstrap.startup import rejoin_advice
 from raftcoord.consensus.environment import Environment, RealEnvironment, memory_hint
@@ -103,12 +104,17 @@ def _run(config: Config, start: Start) -> int:
     except OSError as error:
         hint = _disk_space_hint(config, error) + memory_hint(error)
         sys.stderr.write(f"raftcoord: {config.id} cannot continue: {error}{hint}\n")
-        lacks_permission = error.errno in (errno.EACCES, errno.EPERM, errno.EROFS)
-        return NOT_PERMITTED if lacks_permission else CANNOT_START
+        return exit_code_of(error)
     except Exception as error:  # noqa: BLE001  # the interpreter would use a stderr that can block
         sys.stderr.write(f"{traceback.format_exc().rstrip()}{memory_hint(error)}\n")
         return 1
     return 0
+
+
+def exit_code_of(error: OSError) -> int:
+    """Return the exit code of a node that this error stops."""
+    lacks_permission = error.errno in (errno.EACCES, errno.EPERM, errno.EROFS)
+    return NOT_PERMITTED if lacks_permission else CANNOT_START
 
 
 def _disk_space_hint(config: Config, error: OSError) -> str:
@@ -172,6 +178,7 @@ def node_settings(
             trailing_entries=config.raft.keep_entries,
             advance=advance_payload,
             features=features(levels),
+            version=__version__,
             founding=lambda random: founding_payload(random, max(config.first_token, floor())),
             founding_number=founding_number,
             slow=config.log.slow,

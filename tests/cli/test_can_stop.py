@@ -352,3 +352,43 @@ def test_the_address_of_a_stopped_process_is_named_once(monkeypatch: pytest.Monk
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         done = CliRunner().invoke(main, ["cluster", "can-stop", "--nodes", address])
     assert (done.exit_code, done.output.count(address)) == (69, 1), done.output
+
+
+def test_show_waits_until_a_node_responds_and_all_expected_members_vote(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    healthy = members["n1"]
+    learner = {**healthy["members"][2], "voter": False}
+    rounds = [
+        Unavailable("starting"),
+        healthy | {"problems": ["n2 is not connected"]},
+        healthy | {"members": healthy["members"][:2]},
+        healthy | {"members": [*healthy["members"][:2], learner]},
+        healthy,
+    ]
+
+    def next_round(_: float) -> None:
+        members["n1"] = rounds.pop(0)
+
+    next_round(0)
+    monkeypatch.setattr("raftcoord.cli.members.time.sleep", next_round)
+    assert members.run("show", "--wait", "1h", "--voters", "3").exit_code == 0
+    assert rounds == []
+
+
+def test_show_reports_what_it_has_waited_for_in_vain(members: Members) -> None:
+    members["n1"]["members"][2]["voter"] = False
+    assert members.run("show").exit_code == 0
+    done = members.run("show", "--wait", "0")
+    assert (done.exit_code, "! only 2 of the expected 3 members vote" in done.output) == (1, True)
+    members["n1"] = Unavailable("down")
+    assert members.run("show", "--wait", "0").exit_code == 69
+    members["n1"] = Unauthenticated("no credential")
+    assert members.run("show", "--wait", "1h").exit_code == 77
+
+
+def test_show_takes_versions_from_any_member_or_from_the_level(members: Members) -> None:
+    members["n1"]["members"][0]["knows_level"] = 8
+    members["n2"]["members"][1]["version"] = "0.9.1"
+    rows = members.run("show").output.splitlines()[:4]
+    assert [row.split()[-1] for row in rows] == ["version", "0.7.0", "0.9.1", "-"]

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
+from raftcoord import __version__
 from tests.cluster.harness import CALM, LocalCluster
 from tests.console.browser import TIMEOUT, Window
 
@@ -40,6 +41,7 @@ def test_pages_follow_when_the_leader_is_killed(
         page.goto(urls[node])
         expect(page.get_by_role("heading", name="All is well")).to_be_visible()
         expect(page.locator(".node.leader")).to_contain_text(first)
+        expect(page.locator(".node .version")).to_have_text([f"raftcoord {__version__}"] * 3)
     # Only the leader's page can transfer leadership.
     expect(at_leader.get_by_role("button", name=f"Make leader: {leader}")).to_be_disabled()
     beside.get_by_role("button", name=f"Make leader: {leader}").click()

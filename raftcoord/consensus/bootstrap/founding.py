@@ -41,12 +41,7 @@ class Founding:
     ) -> None:
         self._settings, self._environment = settings, environment
         self._initial = startup.initial_members(settings)
-        if self._initial.keys() == {settings.id}:
-            raise ConfigInvalid(
-                "--auto needs at least two initial members, because a single node cannot tell a"
-                " first start from lost data: use --init once",
-                field="auto",
-            )
+        require_peers(settings)
         self._path = startup.founding_path(settings)
         # Store a loaded state too: its writer may have died before it synced the folder.
         stored = _load(environment.disk, self._path)
@@ -126,6 +121,16 @@ class Founding:
         disk.rename(temporary, self._path)
         disk.sync_dir(self._settings.data)
         self._state = state
+
+
+def require_peers(settings: NodeSettings) -> None:
+    """Raise ConfigInvalid if this node is the only initial member."""
+    if startup.initial_members(settings).keys() == {settings.id}:
+        raise ConfigInvalid(
+            "--auto needs at least two initial members, because a single node cannot tell a"
+            " first start from lost data: use --init once",
+            field="auto",
+        )
 
 
 def _load(disk: Disk, path: str) -> Waiting | None:

@@ -12,11 +12,11 @@ from raftcoord.consensus.messages import AnyMessage
 from raftcoord.consensus.raft.core import CONFIGURATION, NO_OP, stamp
 from raftcoord.consensus.rules.membership import Configuration, Member, encode_configuration
 from raftcoord.consensus.settings import NodeSettings
+from raftcoord.consensus.storage import recovery
 from raftcoord.consensus.storage.folders import make_folder
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.opening import create_first_file
 from raftcoord.consensus.storage.records import Entry
-from raftcoord.consensus.storage.recovery import is_unfinished_repair, numbered_files
 from raftcoord.consensus.storage.segments import Owner
 from raftcoord.consensus.transport.peers import PeerAddress
 from raftcoord.consensus.transport.tls import Contexts
@@ -27,17 +27,19 @@ from raftcoord.errors import CannotListen, ConfigInvalid, DataLocked, DataMissin
 def lock_folder(settings: NodeSettings, environment: Environment) -> None:
     """Create and lock the data folder. Raises DataMissing or DataLocked."""
     # Check before creating the folder, so that the operator can move the old one back.
-    _require_data(settings, environment)
+    require_data(settings, environment)
     make_folder(environment.disk, settings.data)
     if not environment.disk.lock(f"{settings.data}/lock"):
         raise DataLocked.of(settings.data)
-    _require_data(settings, environment)  # check again now that the folder is locked
+    require_data(settings, environment)  # check again now that the folder is locked
 
 
 def has_journal(settings: NodeSettings, environment: Environment) -> bool:
     """Return whether the data folder contains a journal, even a damaged one."""
     path = _journal_path(settings)
-    return Journal.exists(environment, path) and not is_unfinished_repair(environment.disk, path)
+    return Journal.exists(environment, path) and not recovery.is_unfinished_repair(
+        environment.disk, path
+    )
 
 
 def rejoin_advice(node: str) -> str:
@@ -50,7 +52,8 @@ def rejoin_advice(node: str) -> str:
     )
 
 
-def _require_data(settings: NodeSettings, environment: Environment) -> None:
+def require_data(settings: NodeSettings, environment: Environment) -> None:
+    """Raise DataMissing unless the node has a journal, or may begin one."""
     if has_journal(settings, environment):
         return
     if settings.start == "normal":
@@ -60,13 +63,20 @@ def _require_data(settings: NodeSettings, environment: Environment) -> None:
             f" {rejoin_advice(settings.id)}",
             path=settings.data,
         )
-    if is_unfinished_repair(environment.disk, _journal_path(settings)):
+    if recovery.is_unfinished_repair(environment.disk, _journal_path(settings)):
         # The node was emptied while it ran. "init" would reuse the identity that has voted.
         if settings.start == "init":
             raise _journal_is_gone(settings)
     elif settings.start != "join" and environment.disk.exists(_snapshots_path(settings)):
         # The snapshot folder is created after the journal, so a journal once existed.
         raise _journal_is_gone(settings)
+
+
+def require_own_journal(settings: NodeSettings, environment: Environment) -> None:
+    """Raise ConfigInvalid or UnknownFormat, as `open_journal` would, by a header alone."""
+    path = _journal_path(settings)
+    if (found := recovery.owner(environment.disk, path)) is not None:
+        recovery.require_owner(path, found, settings.cluster, settings.id)
 
 
 def _journal_is_gone(settings: NodeSettings) -> DataMissing:
@@ -119,7 +129,9 @@ def create_journal(
         base.append((stamp(CONFIGURATION, 0, encode_configuration(first)), 1, 0))
     owner, path = Owner(settings.cluster, settings.id, incarnation), _journal_path(settings)
     # A higher number supersedes the files of an unfinished repair.
-    leftovers = numbered_files(disk.list(path)) if Journal.exists(environment, path) else {}
+    leftovers = (
+        recovery.numbered_files(disk.list(path)) if Journal.exists(environment, path) else {}
+    )
     number = max(leftovers.values(), default=0) + 1
     create_first_file(disk, path, owner, base, base[-1][1], settings.segment_bytes, number=number)
 

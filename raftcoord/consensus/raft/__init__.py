@@ -8,6 +8,7 @@
 - `snapshotter`: snapshots and log compaction, with `snapshot_transfer` and `retention`.
 - `handover`: leadership transfer, and when a leader with a sick disk gives up.
 - `surveys`: questions about the other members' connections.
+- `versions`: which version of raftcoord each member runs.
 - `repair`: replacement of damaged files from memory.
 - `first_command`, `identity`: the numbers that tell this cluster from others of the same name.
 

@@ -23,6 +23,7 @@ from raftcoord.consensus.raft.repair import Repair
 from raftcoord.consensus.raft.replication import Replication
 from raftcoord.consensus.raft.snapshotter import Snapshotter
 from raftcoord.consensus.raft.surveys import Surveys
+from raftcoord.consensus.raft.versions import Versions
 from raftcoord.consensus.rules.levels import common_level
 from raftcoord.consensus.rules.membership import (
     Configuration,
@@ -91,6 +92,7 @@ class Raft:
         self.transfer = self.handover.begin
         self.repair = Repair(core, self.snapshotter)
         self.surveys = Surveys(core)
+        self.versions = Versions(core)
         self.identity = ClusterIdentity(core, self.change_configuration)
 
         # Hooks that concern one component are bound directly: some run for every append.
@@ -122,6 +124,7 @@ class Raft:
             msg.Moved: self.on_moved,
             msg.Survey: self.surveys.on_survey,
             msg.SurveyAnswer: self.surveys.on_survey_answer,
+            msg.Version: self.versions.on_version,
             msg.TooOld: self.on_too_old,
             msg.Diverged: self.replication.on_diverged,
         }
@@ -202,6 +205,7 @@ class Raft:
             link = core.net.connection(node.id)
             if link is not None:
                 self._is_new_enough(node, link.level)
+                self.versions.connected(node, link.level)
             core.host.wake()
 
     def disconnected(self, node: PeerNode) -> None:
@@ -209,6 +213,7 @@ class Raft:
         core = self.core
         with core.stop_on_error():
             self.snapshotter.sender.stop(node.id)
+            self.versions.disconnected(node)
             if core.role == LEADER:
                 self.replication.restart_peer(node)
             elif node == core.leader:
@@ -414,5 +419,12 @@ class Raft:
             self.change_configuration(core.history.current.with_member(name, moved), done)
 
 
-_IGNORES_TERM = (msg.PreVoteRequest, msg.Join, msg.Survey, msg.SurveyAnswer, msg.TooOld)
+_IGNORES_TERM = (
+    msg.PreVoteRequest,
+    msg.Join,
+    msg.Survey,
+    msg.SurveyAnswer,
+    msg.Version,
+    msg.TooOld,
+)
 """Messages that do not make the receiver adopt their term."""

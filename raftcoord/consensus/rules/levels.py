@@ -41,3 +41,13 @@ class Features:
 def common_level(known: Iterable[int | None]) -> int:
     """Return the highest level that all members support, or 0 if any level is unknown (None)."""
     return min((level or 0 for level in known), default=0)
+
+
+ANNOUNCES_VERSION = 9
+"""Feature level of the first build that tells its peers its version."""
+_FORMER_VERSIONS = {1: "0.1.0", 3: "0.1.0", 4: "0.2.0", 6: "0.5.0", 7: "0.6.0", 8: "0.7.0"}
+
+
+def former_version(level: int | None) -> str | None:
+    """Return the release before 0.8.0 that supports up to `level`, if exactly one does."""
+    return _FORMER_VERSIONS.get(level or 0)

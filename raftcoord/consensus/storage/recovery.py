@@ -80,6 +80,26 @@ def owner(disk: Disk, folder: str) -> Owner | None:
     return None
 
 
+def require_owner(file: str, found: Owner, cluster: str, node: str) -> None:
+    """Raise ConfigInvalid unless the owner of a file is this node of this cluster."""
+    if (found.cluster, found.node) == (cluster, node):
+        return
+    advice = "correct node.data, node.id or cluster.name"
+    if found.cluster != cluster:
+        advice += (
+            f". If {cluster} replaces {found.cluster} and already runs, move the data"
+            " away and use `serve --join`; if it does not run yet, create it with"
+            " `raftcoord recover` or `raftcoord snapshot restore`"
+        )
+    raise ConfigInvalid(
+        f"{file} belongs to node {found.node} of cluster {found.cluster}, "
+        f"not to {node} of {cluster}: {advice}",
+        file=file,
+        cluster=found.cluster,
+        node=found.node,
+    )
+
+
 def is_unfinished_repair(disk: Disk, folder: str) -> bool:
     """Return whether a node has created this folder again, and ended before it had filled it."""
     return disk.exists(folder) and bool(_watermarks(disk.list(folder))) and not owner(disk, folder)
@@ -129,7 +149,7 @@ class _Reader:
             # Files before the start of a journal belong to the replaced one, of another cluster.
             is_replaced = number < first and not oldest_header.previous
             if not is_replaced:
-                self._check_owner(number, header)
+                require_owner(self._path(number), header.owner, self.cluster, self.node)
 
         contents = oldest_header.contents()
         for number, after in pairwise(chain):
@@ -173,24 +193,6 @@ class _Reader:
     def _header(self, number: int) -> tuple[Header, int] | None:
         file = self._path(number)
         return segments.decode_header(self._read(number, segments.HEADER_LIMIT), number, file)
-
-    def _check_owner(self, number: int, header: Header) -> None:
-        if (header.cluster, header.node) != (self.cluster, self.node):
-            file = self._path(number)
-            advice = "correct node.data, node.id or cluster.name"
-            if header.cluster != self.cluster:
-                advice += (
-                    f". If {self.cluster} replaces {header.cluster} and already runs, move the data"
-                    " away and use `serve --join`; if it does not run yet, create it with"
-                    " `raftcoord recover` or `raftcoord snapshot restore`"
-                )
-            raise ConfigInvalid(
-                f"{file} belongs to node {header.node} of cluster {header.cluster}, "
-                f"not to {self.node} of {self.cluster}: {advice}",
-                file=file,
-                cluster=header.cluster,
-                node=header.node,
-            )
 
     def _chain(self, last: int, numbers: list[int], headers: dict[int, Header]) -> list[int]:
         """Return the numbers of the existing files that lead up to `last`, oldest first."""

@@ -67,6 +67,7 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
                 "peer": member.peer,
                 "http": member.http,
                 "sync_seconds": member.sync_seconds if member.connected else None,
+                "version": member.version,
             }
             for name, member in members_of(status).items()
         ],

@@ -159,6 +159,7 @@ class ClusterMember(TypedDict):
     Attributes:
         role: `leader`, `follower`, `candidate` or `learner`; null if it is not connected.
         sync_seconds: the recent duration of a sync of its journal.
+        version: its version of raftcoord; null if it is not connected, or runs 0.3.0 or 0.4.0.
     """
 
     id: str
@@ -170,6 +171,7 @@ class ClusterMember(TypedDict):
     peer: _PeerAddress
     http: _HttpAddress
     sync_seconds: float | None
+    version: str | None
 
 
 class HealthRecord(TypedDict):

@@ -70,7 +70,7 @@ export class Cluster {
   }
 
   node(cluster, member) {
-    const { id, connected, voter, lag, http, sync_seconds: sync } = member;
+    const { id, connected, voter, lag, http, sync_seconds: sync, version } = member;
     const here = id === cluster.node;
     const role = member.role ?? (connected ? "follower" : "gone");
     return h(
@@ -86,6 +86,7 @@ export class Cluster {
       h("p", null, here ? [http, " ", h("small", null, t("this-page"))] : page(http, http)),
       h("p", { class: "quiet" }, lagging(role, lag, cluster)),
       sync > 0 && h("p", { class: "quiet" }, t("sync-time", { time: latency(sync) })),
+      version && h("p", { class: "quiet version" }, `raftcoord ${version}`),
       h(
         "div",
         { class: "acts" },

@@ -92,6 +92,10 @@ class Certificates:
     def server_context(self) -> ssl.SSLContext:
         return self._contexts.server_context
 
+    def names(self) -> frozenset[str]:
+        """Return the DNS names in this node's certificate."""
+        return names_in(_handshake(self._contexts))
+
     def problems(self) -> list[HealthProblem]:
         """Return the problems of a failed reload and of certificates that expire."""
         found = [self._reload_error] if self._reload_error else []
@@ -198,6 +202,17 @@ def load_contexts(files: TlsConfig) -> TlsContexts:
     return TlsContexts(http, client_context, server_context)
 
 
+def is_valid_for(files: TlsConfig, host: str) -> bool:
+    """Return whether a client that connects to `host` accepts the names in the certificate."""
+    contexts = load_contexts(files)
+    contexts.client_context.check_hostname = True
+    try:
+        _handshake(contexts, host)
+    except ssl.SSLCertVerificationError:
+        return False
+    return True
+
+
 def _load_verified(files: TlsConfig, node: str) -> tuple[TlsContexts, list[Expiry]]:
     """Load the files and verify that other members would accept the certificate for `node`.
 
@@ -259,10 +274,10 @@ def _trust(context: ssl.SSLContext, key: str, path: str) -> None:
         raise _invalid(key, path, "contains no PEM certificate in UTF-8") from error
 
 
-def _handshake(contexts: TlsContexts) -> Any:
+def _handshake(contexts: TlsContexts, host: str | None = None) -> Any:
     """Return the certificate as a peer sees it. Raises SSLError if a peer would reject it."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    caller = contexts.client_context.wrap_bio(back, there)
+    caller = contexts.client_context.wrap_bio(back, there, server_hostname=host)
     other = contexts.server_context.wrap_bio(there, back, server_side=True)
     for side in (caller, other, caller, other):
         with suppress(ssl.SSLWantReadError):
