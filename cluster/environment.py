@@ -43,7 +43,7 @@ COMMAND = """#!/bin/sh
 # If Python was upgraded, the environment may need to be made again.
 [ {python} -ef {interpreter} ] ||
     (cd {root} && {python} -c 'from cluster import bootstrap; bootstrap.enter("runtime")') || exit
-case " $* " in *" --help "*) ;; *" certs init "* | *" local "*" --secure "*)
+case " $* " in *" --help "*) ;; *" certs init "* | *" deploy "* | *" local "*" --secure "*)
     {python} -P -c 'from cluster import bootstrap; bootstrap.enter("certs")' || exit
 esac
 exec {python} -P -m raftcoord "$@"

@@ -20,6 +20,7 @@ COMMANDS = {
     "budget": ("budget", "Show the use of the memory budget, or change its limits."),
     "certs": ("certs", "Create certificates for development."),
     "cluster": ("members", "Show, check and remove members, or transfer leadership."),
+    "deploy": ("deploy", "Write the files with which each host installs a secure node."),
     "election": ("views", "Inspect elections, or depose a leader."),
     "key": ("keys", "Read, write, list and watch keys."),
     "local": ("local", "Run a cluster of three nodes on this machine."),

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Mapping
 from datetime import datetime
+from pathlib import Path
 from typing import Any, get_args
 from urllib.parse import quote
 
@@ -16,19 +18,35 @@ from raftcoord.cli.common import (
     PLAINTEXT,
     duration,
     fail,
+    get,
     getter,
     pages,
     show,
     with_client,
 )
+from raftcoord.cli.credential_files import credential_output
 from raftcoord.client import Client
 from raftcoord.client.extensions import request
 from raftcoord.commands.access import VERBS, AccessBounds
-from raftcoord.errors import OutcomeUnknown, RaftcoordError
+from raftcoord.errors import AccessOpen, OutcomeUnknown, RaftcoordError
 from raftcoord.kinds import Kind
 from raftcoord.server.config.config import load
 from raftcoord.server.handling.auth import operator_credential
 from raftcoord.server.operations import health_problems
+
+_OUTPUT = click.option(
+    "--output",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Write the credential to a file that only you can read. Refuses one that is not empty.",
+)
+_ALLOW = click.option(
+    "--allow",
+    "rules",
+    multiple=True,
+    help='A rule of verb, kind and optional prefix, such as "write locks orders/"; repeatable.'
+    f" The kinds are {', '.join(get_args(Kind))}.",
+)
 
 
 @click.group()
@@ -38,12 +56,18 @@ def access() -> None:
 
 @access.command()
 @click.argument("identity", default="admin")
+@_OUTPUT
 @with_client
-def begin(client: Client, identity: str) -> None:
+def begin(client: Client, identity: str, output: Path | None) -> None:
     """Enable access control and print the first credential.
 
     IDENTITY (default: admin) gets all permissions. From now on every client must authenticate.
     """
+    with credential_output(output) as write:
+        write(_begin(client, identity))
+
+
+def _begin(client: Client, identity: str) -> str:
     try:
         found = request(client, "POST", "/v1/access:begin", {"identity": identity}, once=True)
     except OutcomeUnknown as error:
@@ -52,7 +76,58 @@ def begin(client: Client, identity: str) -> None:
             " credential that `raftcoord access operator` prints"
         )
         raise OutcomeUnknown(text, **error.fields) from error
-    click.echo(found.value["credential"])
+    return str(found.value["credential"])
+
+
+@access.command()
+@click.argument("name")
+@_ALLOW
+@_OUTPUT
+@with_client
+def add(client: Client, name: str, rules: tuple[str, ...], output: Path | None) -> None:
+    """Admit an application: create a role and an identity called NAME, and print a credential.
+
+    Changes no existing role or identity. If both already are as asked, adds a further credential.
+    """
+    if not rules:
+        raise click.UsageError("name what it may do, such as --allow 'write locks orders/'")
+    wanted: dict[str, dict[str, Any]] = {
+        "roles": {"rules": [_rule(text) for text in rules]},
+        "identities": {"roles": [name]},
+    }
+    with credential_output(output) as write:
+        if not get(client, "/v1/access")["begun"]:
+            raise AccessOpen("access control is off: first run `raftcoord access begin`")
+        missing = [kind for kind, body in wanted.items() if not _exists(client, kind, name, body)]
+        for kind in missing:
+            path = f"/v1/{kind}/{quote(name, safe='')}"
+            request(client, "PUT", path, wanted[kind], if_absent=True)
+        write(_new_credential(client, name, {}))
+
+
+def _exists(client: Client, kind: str, name: str, body: Mapping[str, Any]) -> bool:
+    """Return whether a role or an identity exists. Raises UsageError if it differs from `body`."""
+    found = next((one for one in pages(client, kind) if one["name"] == name), None)
+    if found is not None and _rights(found) != _rights(body):
+        raise click.UsageError(
+            f"{name} already exists with other rights, so nothing was changed: choose another"
+            " name, or use `access role`, `access identity` and `access credential`"
+        )
+    return found is not None
+
+
+def _rights(record: Mapping[str, Any]) -> set[str]:
+    """Return the rules of a role, or the roles of an identity."""
+    return {*map(_rule_text, record.get("rules", ())), *record.get("roles", ())}
+
+
+def _rule_text(rule: Mapping[str, str]) -> str:
+    return " ".join(filter(None, map(rule.get, ("verb", "kind", "prefix"))))
+
+
+def _new_credential(client: Client, identity: str, body: Mapping[str, float]) -> str:
+    path = f"/v1/identities/{quote(identity, safe='')}/credentials"
+    return str(request(client, "POST", path, body, once=True).value["credential"])
 
 
 @access.command("ls")
@@ -110,23 +185,14 @@ def list_roles(client: Client, as_json: bool) -> None:
     """List roles and their rules."""
 
     def allowed(role: dict[str, Any]) -> list[str]:
-        return [" ".join(filter(None, map(rule.get, _RULE))) for rule in role["rules"]]
+        return [_rule_text(rule) for rule in role["rules"]]
 
     show(pages(client, "roles"), as_json, {"role": getter("name"), "allows": allowed})
 
 
-_RULE = ("verb", "kind", "prefix")
-
-
 @access.command()
 @click.argument("name")
-@click.option(
-    "--allow",
-    "rules",
-    multiple=True,
-    help='A rule of verb, kind and optional prefix, such as "write locks orders/"; repeatable.'
-    f" The kinds are {', '.join(get_args(Kind))}.",
-)
+@_ALLOW
 @click.option("--delete", is_flag=True, help="Delete the role.")
 @with_client
 def role(client: Client, name: str, rules: tuple[str, ...], delete: bool) -> None:
@@ -159,12 +225,12 @@ def identity(client: Client, name: str, roles: tuple[str, ...], delete: bool) ->
     metavar="DURATION",
     help="Lifetime, such as 90d. Without it, the credential lasts until it is revoked.",
 )
+@_OUTPUT
 @with_client
-def credential(client: Client, identity: str, ttl: float | None) -> None:
+def credential(client: Client, identity: str, ttl: float | None, output: Path | None) -> None:
     """Create a credential for IDENTITY and print it. It cannot be shown again."""
-    path = f"/v1/identities/{quote(identity, safe='')}/credentials"
-    body = {} if ttl is None else {"ttl": ttl}
-    click.echo(request(client, "POST", path, body, once=True).value["credential"])
+    with credential_output(output) as write:
+        write(_new_credential(client, identity, {} if ttl is None else {"ttl": ttl}))
 
 
 @access.command()

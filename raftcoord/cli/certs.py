@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from datetime import UTC, datetime, timedelta
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -23,6 +24,13 @@ CA_DAYS: Final = 3650
 BACKDATE: Final = timedelta(hours=1)
 """Certificates are backdated by this much, because other machines' clocks may be behind."""
 
+DAYS: Final = click.option(
+    "--days",
+    type=click.IntRange(1, CA_DAYS),
+    default=365,
+    show_default=True,
+    help="Validity of the certificates in days.",
+)
 
 Names = tuple[str, ...]
 
@@ -39,13 +47,7 @@ def certs() -> None:
 @click.option(
     "--host", "hosts", multiple=True, help="Host name or address of the nodes; repeatable."
 )
-@click.option(
-    "--days",
-    type=click.IntRange(1, CA_DAYS),
-    default=365,
-    show_default=True,
-    help="Validity of the certificates in days.",
-)
+@DAYS
 def init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -> None:
     """Create a CA and certificates in FOLDER.
 
@@ -88,12 +90,9 @@ def _check(nodes: Names, clients: Names, hosts: Names) -> None:
 
 def _init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -> list[str]:
     """Write the certificates and return the extra DNS names that the node certificates contain."""
-    try:
-        from raftcoord.cli.authority import Authority, dns_names
-    except ImportError as error:
-        text = "this needs the package cryptography: pip install cryptography"
-        text += "; in a clone, .venv/bin/raftcoord installs it"
-        raise ConfigInvalid(text, field="certs") from error
+    _require_cryptography()
+    from raftcoord.cli.authority import dns_names
+
     for name in (*nodes, *clients):
         for file in (folder / f"{name}.pem", folder / f"{name}.key"):
             if os.path.lexists(file):
@@ -101,7 +100,7 @@ def _init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -
     others = _existing_nodes(folder, nodes)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     now = datetime.now(UTC)
-    authority = _authority(Authority, folder, now)
+    authority = _authority(folder)
     end = min(now + timedelta(days=days), authority.certificate.not_valid_after_utc)
     # A node's id may appear only in its own certificate, even if it is also a host name.
     names = dict.fromkeys(
@@ -147,16 +146,43 @@ def _write_pair(folder: Path, name: str, made: tuple[bytes, bytes]) -> None:
     _write(folder / f"{name}.pem", certificate, 0o644)
 
 
-def _authority(kind: type[Authority], folder: Path, now: datetime) -> Authority:
+def _require_cryptography() -> None:
+    try:
+        import_module("raftcoord.cli.authority")
+    except ImportError as error:
+        text = "this needs the package cryptography: pip install cryptography"
+        text += "; in a clone, .venv/bin/raftcoord installs it"
+        raise ConfigInvalid(text, field="certs") from error
+
+
+def new_authority() -> Authority:
+    """Create a CA. Raises ConfigInvalid if the package `cryptography` is missing."""
+    _require_cryptography()
+    from raftcoord.cli.authority import Authority
+
+    now = datetime.now(UTC)
+    return Authority.make(now - BACKDATE, now + timedelta(days=CA_DAYS))
+
+
+def read_authority(certificate: bytes, key: bytes, folder: Path) -> Authority:
+    """Load a CA from the contents of a folder's ca.pem and ca.key. Raises ConfigInvalid."""
+    _require_cryptography()
+    from raftcoord.cli.authority import Authority
+
+    try:
+        return Authority.read(certificate, key)
+    except (ValueError, TypeError) as error:
+        files = f"{folder / 'ca.pem'} and {folder / 'ca.key'}"
+        text = f"{files} are not a CA created by this command: {error}"
+        raise ConfigInvalid(text, field="folder") from error
+
+
+def _authority(folder: Path) -> Authority:
     """Load the folder's CA, creating it if there is none."""
     certificate, key = folder / "ca.pem", folder / "ca.key"
     if os.path.lexists(certificate) or os.path.lexists(key):
-        try:
-            return kind.read(certificate.read_bytes(), key.read_bytes())
-        except (ValueError, TypeError) as error:
-            text = f"{certificate} and {key} are not a CA created by this command: {error}"
-            raise ConfigInvalid(text, field="folder") from error
-    made = kind.make(now - BACKDATE, now + timedelta(days=CA_DAYS))
+        return read_authority(certificate.read_bytes(), key.read_bytes(), folder)
+    made = new_authority()
     for file, data, mode in zip((certificate, key), made.files(), (0o644, 0o600), strict=True):
         _write(file, data, mode)
     return made

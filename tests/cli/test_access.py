@@ -76,3 +76,36 @@ def test_a_certificate_is_named_on_the_command_line(monkeypatch: pytest.MonkeyPa
         monkeypatch.setenv(variable, "")  # restore afterwards: the option exports the variable
     words = ("lock", "ls", "--nodes", "https://127.0.0.1:1", "--cert", "none.pem", "--key", "none")
     assert "the certificate none.pem cannot be used: No such file" in run(*words, code=64)
+
+
+def test_add_admits_an_application_and_never_changes_existing_rights(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    add = ("access", "add", "shop", "--allow", "write locks orders/", "--allow", "read keys")
+    run("access", "role", *add[2:])  # as if an earlier attempt had ended here
+    credentials = {run(*add).strip(), run(*add).strip()}
+    assert "other rights" in run("access", "add", "shop", "--allow", "write *", code=64)
+    assert "other rights" in run("access", "add", "admin", "--allow", "read keys", code=64)
+    assert len(credentials) == 2
+    for credential in credentials:
+        monkeypatch.setenv("RAFTCOORD_CREDENTIAL", credential)
+        run("lock", "ls", "orders/")
+        run("lock", "ls", "other/", code=77)
+
+
+def test_output_is_private_and_never_replaces_a_credential(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    admin, other = tmp_path / "admin", tmp_path / "other"
+    admin.touch(0o644)
+    monkeypatch.setenv("RAFTCOORD_CREDENTIAL_FILE", str(admin))
+    with MemoryCluster() as cluster:
+        monkeypatch.setenv("RAFTCOORD_NODES", cluster.address)
+        assert "access begin" in run("access", "add", "shop", "--allow", "read keys", code=1)
+        run("access", "begin", "--output", str(other / "missing"), code=78)
+        assert run("access", "begin", "--output", str(admin)) == ""
+        run("access", "credential", "admin", "--output", str(admin), code=78)
+        run("access", "credential", "nobody", "--output", str(other), code=1)
+        assert len(run("access", "credentials").splitlines()) == 2, "a header and one credential"
+    assert admin.stat().st_mode & 0o777 == 0o600
+    assert not other.exists()

@@ -135,6 +135,8 @@ def test_the_wheel_has_the_console_and_the_type_marker_and_only_the_product(user
     console = (ROOT / "raftcoord" / "server" / "console").rglob("*.*")
     assert names >= {str(file.relative_to(ROOT)) for file in console if file.suffix != ".pyc"}
     assert "raftcoord/py.typed" in names
+    for file in (ROOT / "raftcoord/cli/deploy/files").iterdir():
+        assert file.relative_to(ROOT).as_posix() in names
     assert {name.partition("/")[0] for name in names - {"../../../bin/raftcoord"}} == {"raftcoord"}
 
 

@@ -1,202 +1,207 @@
-"""A host, played by a folder and a loopback address, with a stand-in for systemd."""
+"""A workstation, and hosts that each have their own network, users, /etc, /opt and /var."""
 
 import json
 import os
-import re
 import shlex
-import socket
+import shutil
+import signal
 import subprocess
 import sys
+import sysconfig
 import tomllib
-from collections import defaultdict
-from contextlib import ExitStack, chdir
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from click.testing import CliRunner
-
-from cluster.harness.child import Child
-from raftcoord.cli import main
+from chaos.nemesis import namespace
+from cluster.harness.child import Helper
+from cluster.harness.waiting import wait_for
 from tests.project.runner import ROOT
 
-STAND_INS = r"""
-save_variables() { env -0 > "$HOME/variables"; }
-call_test() { echo "${@@Q}" >&"$TEST"; read -r -u "$TEST"; }
-raftcoord() { save_variables; call_test raftcoord "$@"; cat "$HOME/output"; }
-systemctl() { call_test systemctl "$@"; }
-useradd() { :; }
-sudo() { shift 2; "$@"; }
-install() {
-    local words=()
-    while (($#)); do
-        case $1 in -o | -g) shift ;; *) words+=("$1") ;; esac
-        shift
-    done
-    command install "${words[@]}"
-}
-python3() {
-    if [ "$1 $2" != "-m venv" ]; then "$PYTHON" "$@"; return; fi
-    mkdir -p "$3/bin"
-    printf '#!/bin/sh\nexec "%s" -m raftcoord "$@"\n' "$PYTHON" > "$3/bin/raftcoord"
-    cat > "$3/bin/pip" <<'END'
-#!/bin/sh -e
-# Fail where pip would keep the installed code, because the version is the same.
-if [ "$2" = --force-reinstall ]; then shift; else test ! -e "$0.installed"; fi
-test -f "${2%[*}"
-touch "$0.installed"
+SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
+_PYTHON = f"/run/python/bin/python{sysconfig.get_python_version()}"
+_LIBRARIES = "LD_LIBRARY_PATH=/run/python/lib"
+_PROGRAMS = {
+    "systemctl": f'{_LIBRARIES} exec {_PYTHON} -IS /run/bin/systemctl.py "$@"',
+    "python3": f"""\
+[ "$1 $2" = "-m venv" ] || {_LIBRARIES} exec {_PYTHON} -I "$@"
+for venv; do :; done
+mkdir -p "$venv/bin" "$venv/lib"
+cp /run/bin/venv-pip "$venv/bin/pip"
+""",
+    # A test's wheel holds the name of a build.
+    "venv-pip": f"""\
+[ $# = 2 ] && [ "$1" = install ]
+venv=$(dirname "$(dirname "$0")")
+build=$(cat "${{2%[*}}")
+ln -s "/run/builds/$build/raftcoord" "$venv/lib/raftcoord"
+cat > "$venv/bin/raftcoord" <<END
+#!/bin/sh
+{_LIBRARIES} PYTHONPATH=$venv/lib:/run/packages exec {_PYTHON} -sP -m raftcoord "\\$@"
 END
-    chmod +x "$3"/bin/*
+chmod +x "$venv/bin/raftcoord"
+""",
 }
-"""
-"""Shell functions that replace commands which need root or a package index.
-
-Users and the sandbox of a unit are not played. `raftcoord` runs in the test's process, which saves
-a second of imports for each command.
-"""
+"""Stand-ins for the programs that would need systemd or a package index."""
 
 
-class Host:
-    """A machine with its /etc, /opt and /var below `root`.
-
-    Args:
-        number: the last part of its address in the manual, 10.0.0.N.
-        port: replaces 8080 on all hosts.
+class Shell:
+    """An operator's shell.
 
     Attributes:
-        shell: the variables that the operator has exported here.
-        node: the process of raftcoord.service; None before its first start.
+        home: its working directory, as the test sees it.
+        variables: those that the operator has exported.
     """
 
-    def __init__(self, root: Path, number: int, port: int) -> None:
-        self.root, self.port = root, port
-        self.address = f"127.0.0.1{number}"
-        self.shell: dict[str, str] = {}
-        self.node: Child | None = None
-        self._manager: dict[str, str] = {}
-        for folder in ("etc/systemd/system", "var/lib", "var/log"):
-            (root / folder).mkdir(parents=True)
+    def __init__(self, home: Path, path: str, prefix: list[str]) -> None:
+        self.home, self._path, self._prefix = home, path, prefix
+        self.variables: dict[str, str] = {}
+        home.mkdir(mode=0o700, parents=True, exist_ok=True)
 
-    def localize(self, text: str) -> str:
-        """Replace the manual's paths, addresses and ports by those of the test."""
-        text = text.replace("10.0.0.", "127.0.0.1").replace("0.0.0.0", self.address)
-        ports = {":8080": f":{self.port}", ":18080": f":{self.port + 10_000}"}
-        text = re.sub(r":1?8080\b", lambda found: ports[found[0]], text)
-        return re.sub(r"(?<![\w/.])/(?=(etc|opt|var)/)", f"{self.root}/", text)
+    def run(self, script: str, *, fails: bool = False) -> str:
+        """Run commands in a terminal, answer yes to a question, and return their output."""
+        # Alone, `set -e` would ignore a failure before && in the last line.
+        script = f"{script.rstrip()}\n[ $? = 0 ]\nenv -0 > .variables"
+        with ExitStack() as stack:
+            keyboard, terminal = (stack.enter_context(open(one, "wb", 0)) for one in os.openpty())
+            keyboard.write(b"y\n")
+            done = subprocess.run(
+                [*self._prefix, "sh", "-euc", script],
+                cwd=self.home,
+                env={"PATH": self._path} | self.variables,
+                stdin=terminal,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
+                timeout=400,
+            )
+        assert (done.returncode != 0) == fails, f"{script}\n{done.stdout}"
+        if not fails:
+            lines = (self.home / ".variables").read_text().split("\0")
+            self.variables = dict(it.split("=", 1) for it in lines if it.startswith("RAFTCOORD_"))
+        return done.stdout
+
+
+def workstation(folder: Path) -> Shell:
+    """Return a shell with this checkout's raftcoord, and an scp that reaches the site's hosts."""
+    python = f"PYTHONPATH={shlex.quote(str(ROOT))} exec {shlex.quote(sys.executable)} -P"
+    scp = f"""\
+for target; do :; done
+address=${{target#root@}}
+while [ $# -gt 1 ]; do
+    [ "$1" = -r ] || cp -r "$1" {shlex.quote(str(folder))}/"${{address%:}}"/root/
+    shift
+done
+"""
+    programs = {"raftcoord": f'{python} -m raftcoord "$@"', "python3": f'{python} "$@"', "scp": scp}
+    _write_programs(folder / "bin", programs)
+    return Shell(folder / "workstation", f"{folder / 'bin'}:{SYSTEM_PATH}", [])
+
+
+class Host(Shell):
+    """A bare machine, connected to the bridge br0 of this process's network namespace.
+
+    Args:
+        site: has the folder `builds`, and gets one for this host.
+
+    Attributes:
+        root: the folder with its /etc, /opt, /var and /root.
+    """
+
+    def __init__(self, site: Path, address: str) -> None:
+        self.address, self.root = address, site / address
+        for folder in ("opt", "var/lib", "var/log", "run/services"):
+            (self.root / folder).mkdir(parents=True)
+        (self.root / "root").mkdir(mode=0o700)
+        namespace.run(["cp", "-a", "/etc", str(self.root)])
+        (self.root / "etc/systemd/system").mkdir(parents=True, exist_ok=True)
+        _write_programs(self.root / "run/bin", _PROGRAMS)
+        shutil.copy(Path(__file__).with_name("systemctl.py"), self.root / "run/bin")
+        self._holder = Helper(address, self._boot_command(site), self.root / "boot.log")
+        self._holder.start()
+        self._holder.send(b"")
+        self._holder.receive()
+        inside = ["nsenter", f"--target={self._holder.pid}", "--mount", "--net"]
+        self._connect(inside)
+        login = ["sh", "-c", 'cd /root; exec "$@"', "sh"]
+        super().__init__(self.root / "root", f"/run/bin:{SYSTEM_PATH}", [*inside, *login])
+
+    def _boot_command(self, site: Path) -> list[str]:
+        """Return the command of the process that holds the namespaces.
+
+        Python is mounted under /run, because the service's user may not reach its own folder.
+        """
+        shared = {
+            "python": sys.base_prefix,
+            "packages": sysconfig.get_path("purelib"),
+            "builds": site / "builds",
+        }
+        lines = [f"cd {shlex.quote(str(self.root))}"]
+        for name, source in shared.items():
+            (self.root / "run" / name).mkdir()
+            lines.append(f"mount --bind -o ro {shlex.quote(str(source))} run/{name}")
+        own = ("run", "etc", "opt", "var/lib", "var/log", "root")
+        lines += [f"mount --no-canonicalize --rbind {folder} /{folder}" for folder in own]
+        return ["unshare", "--mount", "--net", "sh", "-ec", "\n".join([*lines, "exec cat"])]
+
+    def _connect(self, inside: list[str]) -> None:
+        link = f"v{self._holder.pid}"
+        # A replaced host has the same MAC address, so the others' ARP caches stay valid.
+        mac = f"02:00:00:00:00:0{self.address[-1]}"
+        outer = f"link add {link} type veth peer name eth0 address {mac} netns {self._holder.pid}"
+        namespace.run(["ip", "-batch", "-"], f"{outer}\nlink set {link} master br0 up")
+        inner = f"link set lo up\naddr add {self.address}/24 dev eth0\nlink set eth0 up"
+        namespace.run([*inside, "ip", "-batch", "-"], inner)
+
+    def run(self, script: str, *, fails: bool = False) -> str:
+        output = super().run(script, fails=fails)
+        manager = self.root / "run/services/environment.json"
+        is_set = manager.exists() and json.loads(manager.read_text())
+        assert not is_set, "--init, --join or --auto would apply to later starts"
+        return output
 
     def configure(self, text: str) -> None:
         """Add the settings to node.toml, as an operator would in an editor."""
         file = self.root / "etc/raftcoord/node.toml"
         sections = tomllib.loads(file.read_text()) if file.exists() else {}
-        for name, keys in tomllib.loads(self.localize(text)).items():
+        for name, keys in tomllib.loads(text).items():
             sections.setdefault(name, {}).update(keys)
-        file.write_text("".join(f"{name} = {_toml(keys)}\n" for name, keys in sections.items()))
+        lines = []
+        for name, keys in sections.items():
+            lines += [f"[{name}]", *(f"{key} = {_toml(value)}" for key, value in keys.items())]
+        file.write_text("".join(f"{line}\n" for line in lines))
 
-    def run(self, script: str, folder: Path) -> None:
-        """Run commands in a terminal, and answer yes to a question. Fails if one of them does."""
-        log = self.root / "shell.log"
-        with ExitStack() as stack:
-            ours, theirs = map(stack.enter_context, socket.socketpair())
-            keyboard, terminal = (stack.enter_context(open(one, "wb", 0)) for one in os.openpty())
-            keyboard.write(b"y\n")
-            more = {"HOME": self.root, "PYTHON": sys.executable, "TEST": theirs.fileno()}
-            shell = subprocess.Popen(
-                ["bash", "-euc", f"{STAND_INS}\n{self.localize(script)}\nsave_variables"],
-                cwd=folder,
-                env=_environment(self.shell, **more),
-                stdin=terminal,
-                stdout=stack.enter_context(log.open("w")),
-                stderr=subprocess.STDOUT,
-                pass_fds=[theirs.fileno()],
-            )
-            stack.enter_context(shell)
-            stack.callback(shell.kill)
-            theirs.close()
-            programs = {"raftcoord": self._raftcoord, "systemctl": self._systemctl}
-            for program, *words in map(shlex.split, stack.enter_context(ours.makefile())):
-                with chdir(folder):
-                    programs[program](*words)
-                ours.send(b"\n")
-            assert shell.wait() == 0, f"{self.root.name}: {log.read_text()}"
-        assert not self._manager, "--init or --join would apply to later starts"
-        self.shell = self._saved_variables()
+    @property
+    def node(self) -> int | None:
+        """The process id of raftcoord.service; None unless it runs."""
+        pid, status = (self.root / f"run/services/raftcoord.{one}" for one in ("pid", "status"))
+        return int(pid.read_text()) if pid.exists() and not status.exists() else None
 
-    def _saved_variables(self) -> dict[str, str]:
-        lines = (self.root / "variables").read_text().split("\0")
-        return _assignments([line for line in lines if line.startswith("RAFTCOORD_")])
+    @property
+    def journal(self) -> str:
+        """The output of raftcoord.service."""
+        file = self.root / "var/log/raftcoord.journal"
+        return file.read_text() if file.exists() else ""
 
-    def _raftcoord(self, *words: str) -> None:
-        done = CliRunner().invoke(main, words, env=self._saved_variables(), catch_exceptions=False)
-        assert done.exit_code == 0, f"{words}: {done.output}"
-        (self.root / "output").write_text(done.stdout)
+    def crash(self) -> None:
+        """Kill the node."""
+        if self.node is not None:
+            os.kill(self.node, signal.SIGKILL)
+            wait_for(lambda: self.node is None, "the node's end")
 
-    def _systemctl(self, *words: str) -> None:
-        match words:
-            case "set-environment", assignment:
-                self._manager |= _assignments([assignment])
-            case "unset-environment", name:
-                del self._manager[name]
-            case "enable", *_, unit:
-                assert self._unit(unit)["WantedBy"]
-            case "start", unit:
-                self._start(self._unit(unit))
-            case "stop", "raftcoord" if self.node is not None:
-                self.node.stop()
-                assert self.node.exit_code == 0, self.node.log_tail()
-            case _:
-                raise NotImplementedError(f"systemctl {' '.join(words)}")
-
-    def _unit(self, name: str) -> dict[str, list[str]]:
-        """Return the values of each setting in an installed unit."""
-        file = self.root / "etc/systemd/system" / (name if "." in name else f"{name}.service")
-        unit = defaultdict(list)
-        for key, value in re.findall(r"^(\w+)=(.*)", self.localize(file.read_text()), re.M):
-            unit[key].append(value)
-        return unit
-
-    def _start(self, unit: dict[str, list[str]]) -> None:
-        for setting, parent in (("StateDirectory", "var/lib"), ("LogsDirectory", "var/log")):
-            for name in unit[setting]:
-                (self.root / parent / name).mkdir(exist_ok=True)
-        lines = [
-            line for file in unit["EnvironmentFile"] for line in Path(file).read_text().split()
-        ]
-        variables = self._manager | _assignments(unit["Environment"] + lines)
-        commands = [_expand(line, variables) for line in unit["ExecStart"]]
-        folder = Path(*unit["WorkingDirectory"] or [self.root])
-        if unit["Type"] == ["oneshot"]:
-            for command in commands:
-                subprocess.run(command, cwd=folder, env=_environment(variables), check=True)
-            return
-        assert self.node is None or not self.node.alive
-        environment = _environment(
-            variables,
-            RAFTCOORD_HTTP_PORT=self.port,
-            RAFTCOORD_PEERS_PORT=self.port + 10_000,
-            RAFTCOORD_RAFT_ELECTION_TIMEOUT=2,  # load on this machine must not cause elections
-        )
-        self.node = Child(self.root.name, *commands, self.root / "node.log", folder, environment)
-        self.node.start()
+    def destroy(self) -> None:
+        """Kill the node, and delete the host with its disks."""
+        self.crash()
+        namespace.run(["ip", "link", "delete", f"v{self._holder.pid}"])
+        self._holder.stop()
+        shutil.rmtree(self.root)
 
 
-def _expand(line: str, variables: dict[str, str]) -> list[str]:
-    """Split a command line of a unit into arguments, as in systemd.service(5)."""
-    arguments = []
-    for word in shlex.split(line):
-        if re.fullmatch(r"\$\w+", word):
-            arguments += variables.get(word[1:], "").split()
-        else:
-            assert "%" not in word.replace("%%", ""), f"systemd would replace a part of {word}"
-            arguments.append(word.replace("%%", "%").replace("$$", "$"))
-    return arguments
-
-
-def _environment(variables: dict[str, str], **more: object) -> dict[str, str]:
-    base = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT)}
-    return base | variables | {name: str(value) for name, value in more.items()}
-
-
-def _assignments(lines: list[str]) -> dict[str, str]:
-    return dict(line.split("=", 1) for line in lines)
+def _write_programs(folder: Path, programs: dict[str, str]) -> None:
+    folder.mkdir(parents=True)
+    for name, script in programs.items():
+        (folder / name).write_text(f"#!/bin/sh -e\n{script}\n")
+        (folder / name).chmod(0o755)
 
 
 def _toml(value: Any) -> str:

@@ -26,12 +26,12 @@ class Step:
     files: tuple[Path, ...]
 
 
-def steps_under(page: str, heading: str) -> list[Step]:
-    """Return the steps with code between a heading and the next one."""
-    sections = re.split(r"^##+ ", (DOCS / page).read_text(), flags=re.M)
+def steps_under(page: str, heading: str, docs: Path = DOCS) -> list[Step]:
+    """Return the steps with code between a heading and the next one, in the manual `docs`."""
+    sections = re.split(r"^##+ ", (docs / page).read_text(), flags=re.M)
     (section,) = [text for text in sections if text.startswith(f"{heading}\n")]
     items = re.findall(r"^\d+\. (.*\n(?: .*\n|\n)*)", section, re.M)
-    return [_parse(item) for item in items if _BLOCK.search(item)]
+    return [_parse(item, docs) for item in items if _BLOCK.search(item)]
 
 
 def blocks_of(page: str) -> set[tuple[str, str]]:
@@ -39,10 +39,10 @@ def blocks_of(page: str) -> set[tuple[str, str]]:
     return set(_blocks((DOCS / page).read_text()))
 
 
-def _parse(item: str) -> Step:
+def _parse(item: str, docs: Path) -> Step:
     place = re.match(r"\*\*On (.*?),\*\*", item)
     assert place, f"this step does not name its host: {item}"
-    files = tuple(DOCS / link for link in re.findall(r"\]\(\.\./(deploy/.*?)\)", item))
+    files = tuple(docs / link for link in re.findall(r"\]\(\.\./(deploy/.*?)\)", item))
     return Step(place[1], _blocks(item), files)
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 _RELATED_PAGES = {
     "[access control](../operate/security.md#access-control)": ("access",),
     "[capacity](../operate/capacity.md)": ("budget",),
-    "[deployment](../operate/deploy.md)": ("serve",),
+    "[deployment](../operate/deploy.md)": ("deploy", "serve"),
     "[keys](keys.md)": ("key", "keys"),
     "[locks, elections and slots](locks.md)": ("lock", "locks", "election", "elections", "once"),
     "[monitoring](../operate/monitoring.md)": ("node", "cluster", "status"),
@@ -15,7 +15,14 @@ _RELATED_PAGES = {
     "[sessions](../start/concepts.md#sessions)": ("session", "sessions"),
     "[transactions](transactions.md)": ("tx", "transactions"),
     "[databases](databases.md)": ("tx",),
-    "[runbooks](../operate/runbooks.md)": ("node", "cluster", "snapshot", "recover", "tx"),
+    "[runbooks](../operate/runbooks.md)": (
+        "node",
+        "cluster",
+        "deploy",
+        "snapshot",
+        "recover",
+        "tx",
+    ),
     "[the simple protocol](api.md#the-simple-protocol)": ("simple protocol",),
     "[watching](api.md#watching)": ("changes", "watch"),
 }

@@ -1,0 +1,76 @@
+#!/bin/sh
+# Installs and starts one node of raftcoord. Run it as root, in any folder:
+#
+#     sh install.sh raftcoord-VERSION-py3-none-any.whl
+#
+# It is safe to run again: it adds only what is missing, and does not restart a running node.
+# PYTHON names another interpreter than python3, and EXTRAS other extras than server,fast.
+set -eu
+umask 022
+
+# With --auto and --join, a node that has no data copies the cluster's state before it votes.
+# --auto also creates the cluster, but only if all members respond and none has data.
+start=@START@
+
+here=$(dirname "$0")
+fail() { echo "install.sh: $*" >&2; exit 1; }
+setting() { sed -n "s/^[[:space:]]*$1[[:space:]]*=[[:space:]]*[\"']\([^\"']*\).*/\1/p" "$2"; }
+require_same() {
+    [ -e /etc/raftcoord/node.toml ] || return 0
+    ours=$(setting "$1" "$here/etc/node.toml")
+    [ "$(setting "$1" /etc/raftcoord/node.toml)" = "$ours" ] ||
+        fail "the $1 in /etc/raftcoord/node.toml is not $ours. $start_over"
+}
+start_over="Check that this folder is for this host. To replace the host's node, stop it, and move
+/etc/raftcoord and /var/lib/raftcoord away."
+
+[ "$(id -u)" = 0 ] || fail "run this as root"
+require_same id
+[ -n "${FOR_RESTORE:-}" ] || require_same name
+[ ! -e /etc/raftcoord/secret ] || cmp -s "$here/etc/secret" /etc/raftcoord/secret ||
+    fail "/etc/raftcoord/secret is not the one in this folder. $start_over"
+
+if [ ! -x /opt/raftcoord/bin/raftcoord ]; then
+    [ -f "${1:-}" ] || fail "pass the file of raftcoord's wheel, such as raftcoord-VERSION-py3-none-any.whl"
+    "${PYTHON:-python3}" -c 'import sys; sys.exit(sys.version_info < (3, 11))' ||
+        fail "raftcoord needs Python 3.11 or newer: name it in the variable PYTHON"
+    "${PYTHON:-python3}" -m venv --clear /opt/raftcoord
+    /opt/raftcoord/bin/pip install "$(realpath "$1")[${EXTRAS:-server,fast}]"
+elif [ $# -gt 0 ]; then
+    echo "Keeping the installed $(/opt/raftcoord/bin/raftcoord --version); to change it, see Upgrades."
+fi
+
+id raftcoord > /dev/null 2>&1 || useradd --system --user-group --home /var/lib/raftcoord raftcoord
+mkdir -p /etc/raftcoord
+for folder in /var/lib/raftcoord /var/log/raftcoord; do
+    [ -d $folder ] || mkdir -m 700 $folder
+    [ "$(stat -c %U $folder/)" = raftcoord ] || chown -R raftcoord: $folder/
+done
+
+# add FILE TARGET MODE: an existing target stays, because it may have been edited or renewed.
+add() {
+    if [ ! -e "$2" ]; then
+        install -g raftcoord -m "$3" "$1" "$2.part"
+        mv "$2.part" "$2"
+    elif ! cmp -s "$1" "$2"; then
+        echo "Keeping $2, which differs from $1."
+    fi
+}
+add "$here/raftcoord.service" /etc/systemd/system/raftcoord.service 644
+for file in "$here"/etc/*; do
+    case ${file##*/} in
+    node.toml) ;;
+    ca.pem) add "$file" /etc/raftcoord/ca.pem 644 ;;
+    *) add "$file" "/etc/raftcoord/${file##*/}" 640 ;;
+    esac
+done
+systemctl enable raftcoord
+[ -z "${FOR_RESTORE:-}" ] || exit 0 # restore.sh configures the node, and does not start it
+add "$here/etc/node.toml" /etc/raftcoord/node.toml 640
+
+cd /
+runuser -u raftcoord -- env -i /opt/raftcoord/bin/raftcoord serve --check $start --config /etc/raftcoord/node.toml
+# The flag is for this start only. A later start without data must fail, as when a volume is missing.
+trap 'systemctl unset-environment RAFTCOORD_START' EXIT
+systemctl set-environment RAFTCOORD_START=$start
+systemctl start raftcoord
