@@ -81,7 +81,8 @@ def main() -> None:
             events.extend(filter(None, [envelope.get_event()]))
 
     guide: dict[str, Any] = {}
-    exec(blocks("docs/guides/sagas-in-production.md")[-1], guide)
+    (program,) = [code for code in blocks("docs/reference/sagas.md") if "sentry_sdk" in code]
+    exec(program, guide)
     reported = guide["reported"]
 
     def mark(order: str) -> None:

@@ -1,4 +1,4 @@
-"""The fence of docs/guides/databases.md."""
+"""The fence of docs/guides/locks.md."""
 
 from contextlib import closing
 from pathlib import Path
@@ -11,7 +11,7 @@ from raftcoord.testing import MemoryCluster
 from tests.contrib import mysql_server
 from tests.project.reader import examples
 
-(FENCE,) = examples("docs/guides/databases.md")
+FENCE = examples("docs/guides/locks.md")[0]
 
 
 def follow(cluster: MemoryCluster, fence: str) -> None:
@@ -20,7 +20,7 @@ def follow(cluster: MemoryCluster, fence: str) -> None:
 
     def run() -> None:
         try:
-            exec(fence.replace("localhost:8080", cluster.address), names)
+            exec(fence.replace("Client()", f"Client({cluster.address!r})"), names)
         finally:
             names["client"].close()
 

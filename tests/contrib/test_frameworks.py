@@ -35,7 +35,8 @@ PACKAGES = (
 )
 PAGE = "docs/guides/frameworks.md"
 
-(SQLALCHEMY, FASTAPI, FASTAPI_TEST, DJANGO, DJANGO_TEST, FLASK, RQ_JOB, TOOZ) = examples(PAGE)
+# tests/project/test_production_guide.py runs the two programs of the saga.
+SQLALCHEMY, FASTAPI, FASTAPI_TEST, DJANGO, DJANGO_TEST, _, _, FLASK, RQ_JOB, TOOZ = examples(PAGE)
 (PYTEST_INI,) = (block for block in blocks(PAGE) if block.startswith("# pytest.ini"))
 
 MODELS = """
@@ -326,7 +327,7 @@ def test_commands_of_the_schedules_page(
 
 def test_frameworks_page_has_no_untested_block() -> None:
     """The tests select the programs by position, pytest.ini, and the line of the crontab."""
-    assert (len(examples(PAGE)), len(blocks(PAGE))) == (8, 10)
+    assert (len(examples(PAGE)), len(blocks(PAGE))) == (10, 12)
 
 
 def test_schedulers_repeat_no_run_when_the_leader_is_killed(

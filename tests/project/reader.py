@@ -34,7 +34,7 @@ def run_example(code: str, port: int, *flags: str, folder: Path = ROOT) -> list[
     done = subprocess.run(
         [sys.executable, *flags, "-c", code],
         cwd=folder,
-        env={**os.environ, "PYTHONPATH": str(ROOT)},
+        env={**os.environ, "PYTHONPATH": str(ROOT), "RAFTCOORD_NODES": f"localhost:{port}"},
         capture_output=True,
         text=True,
         timeout=60,

@@ -16,13 +16,25 @@ import pytest
 from cluster.harness.waiting import wait_for
 from raftcoord.client import Client, GuardFailed, Partition, Range
 from raftcoord.testing import MemoryCluster
+from tests.cli.workers import workers_in
 from tests.project.leftovers import unfinished
 from tests.project.reader import examples, run_example
 from tests.project.runner import ROOT
 
-CHECKOUT, PAYMENTS, ORDERS = examples("docs/guides/sagas.md")
+CHECKOUT, ORDERS, PAYMENTS, PLACE_ORDERS = examples("docs/guides/sagas.md")
+WORK = """
+import sqlite3
+from checkout import checkout
+from raftcoord import Client
+from raftcoord.contrib import sql
+
+with Client() as client:
+    sql.recover(client, sqlite3.connect("checkout.db"))
+    checkout.work(client, once=True, concurrency=1)
+"""
+"""One pass of `raftcoord worker`, in a process that a test can end after any function."""
 TRANSACTION = examples("docs/guides/transactions.md")[0]
-_, TASKS, ASYNC_TASKS, RING = examples("docs/guides/rings.md")
+TASKS, ASYNC_TASKS, RING = examples("docs/guides/rings.md")
 DIE_AFTER_CALL = """
 import os
 from raftcoord.client import {owner} as owner
@@ -98,6 +110,7 @@ def column(database: str, query: str) -> list[Any]:
 @pytest.fixture
 def saga_modules(in_empty_folder: None) -> None:
     Path("checkout.py").write_text(CHECKOUT)
+    Path("orders.py").write_text(ORDERS)
     Path("payments.py").write_text(PAYMENTS)
 
 
@@ -115,29 +128,47 @@ def stock_and_payments() -> list[Any]:
 def test_saga_applies_each_function_once_despite_a_crash(
     cluster: MemoryCluster, count: int
 ) -> None:
-    assert run(DIE_AFTER_FUNCTIONS.format(count=count) + ORDERS, cluster) == []
+    for _ in range(2):
+        assert run(PLACE_ORDERS, cluster) == ["pending pending"]
+    run(DIE_AFTER_FUNCTIONS.format(count=count) + WORK, cluster)
     assert unfinished(cluster.address)
 
-    assert run(ORDERS, cluster) == ["(41, 'shipped') (42, 'declined')"]
+    run(WORK, cluster)
+    assert run(PLACE_ORDERS, cluster) == ["shipped declined"]
     assert stock_and_payments() == [4, "charged", "refunded"]
     assert unfinished(cluster.address) == []
 
 
 @pytest.mark.usefixtures("saga_modules")
 def test_saga_refunds_a_payment_whose_responses_are_lost(cluster: MemoryCluster) -> None:
-    run(LOSE_RESPONSES + ORDERS.replace("key=", "wait=0, key="), cluster)
+    run(PLACE_ORDERS + LOSE_RESPONSES + WORK, cluster)
     assert stock_and_payments() == [3, "charged", "declined"]
 
     cluster.advance(3_601)
-    assert run(ORDERS, cluster) == ["(41, 'timeout') (42, 'timeout')"]
+    assert run(WORK + PLACE_ORDERS, cluster) == ["timeout timeout"]
     assert stock_and_payments() == [5, "refunded", "refunded"]
 
 
 @pytest.mark.usefixtures("saga_modules")
 def test_saga_refuses_to_oversell(cluster: MemoryCluster) -> None:
-    output = run(ORDERS.replace("5 as pieces", "1 as pieces"), cluster)
-    assert output == ["(41, 'shipped') (42, 'sold out')"]
+    Path("orders.py").write_text(ORDERS.replace("5 as pieces", "1 as pieces"))
+    assert run(PLACE_ORDERS + WORK + PLACE_ORDERS, cluster)[-1] == "shipped sold out"
     assert stock_and_payments() == [0, "charged"]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("saga_modules")
+def test_worker_executes_the_orders_once_although_they_are_repeated_late(
+    cluster: MemoryCluster,
+) -> None:
+    with workers_in(Path.cwd(), cluster.address) as start:
+        run(PLACE_ORDERS, cluster)
+        worker = start("checkout:checkout")
+        wait_for(lambda: "pending" not in column("checkout", "select status from orders"), "both")
+        worker.stop()
+    cluster.advance(2 * 3_600)  # twice the retention
+    assert run(PLACE_ORDERS + WORK, cluster) == ["shipped declined"]
+    assert stock_and_payments() == [4, "charged", "refunded"]
 
 
 @pytest.fixture

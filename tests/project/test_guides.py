@@ -21,11 +21,9 @@ PAGES = re.findall(
 RUN_ELSEWHERE = {
     "start/install.md": "tests/project/test_first_use.py",
     "guides/examples.md": "tests/project/test_first_use.py",  # and test_shop.py
-    "guides/sagas-in-production.md": "tests/project/test_production_guide.py",
     "guides/fencing.md": "tests/contrib/test_fencing_guide.py",
     "guides/frameworks.md": "tests/contrib/test_frameworks.py",
     "guides/schedules.md": "tests/contrib/test_frameworks.py",
-    "guides/databases.md": "tests/contrib/test_databases_guide.py",
     "guides/transfers.md": "tests/contrib/test_transfers_guide.py",
     "guides/etcd.md": "tests/contrib/etcd/test_guide.py",
 }
@@ -39,7 +37,6 @@ SHORTCUTS = {
     "python3 -m tests": "",
     "pip install .": OWN_FILES,
     "python scheduler.py": "",
-    ". .venv/bin/activate": OWN_FILES,
     "time.sleep(10)": "pass",
     "local chaos --check": "local chaos --seconds 1 --faults kill-leader --check",
     """raftcoord local chaos --copies 2 --check "python check.py" -- sh""": "sh -n",

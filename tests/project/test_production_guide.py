@@ -1,4 +1,4 @@
-"""The programs of docs/guides/sagas-in-production.md, and the units and manifest that it links."""
+"""The saga in Django, and the units, the manifest and the alerts that the guide to sagas names."""
 
 import os
 import re
@@ -17,10 +17,17 @@ from raftcoord.cli.worker import worker
 from raftcoord.testing import MemoryCluster
 from tests.contrib.environment import Environment
 from tests.project.leftovers import unfinished
-from tests.project.reader import DOCS, blocks
+from tests.project.reader import DOCS
 
-PAGE = "docs/guides/sagas-in-production.md"
-SAGAS, VIEWS, WORKER, RETIRED, _ = blocks(PAGE)  # tests/contrib/failing_runs.py runs the last
+PAGE = "docs/guides/sagas.md"
+_DJANGO = (DOCS / "guides/frameworks.md").read_text().partition("### A saga in Django")[2]
+SAGAS, VIEWS = re.findall(r"```python\n(.*?)```", _DJANGO, re.S)[:2]
+(WORKER,) = re.findall(r"`(DJANGO_SETTINGS_MODULE=.*?)`", _DJANGO)
+RETIRED = """
+@order.step(retired=True)
+def notify(message):
+    print("reserved", message.meta["part"])
+"""
 EXIT_TIME = 5
 """Seconds that the unit and the manifest allow after `--stop-timeout`."""
 SETTINGS = """

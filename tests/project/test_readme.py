@@ -23,7 +23,7 @@ from tests.cluster.harness import wait_for
 from tests.project.reader import blocks, examples, run_example
 from tests.project.runner import ROOT
 
-LOCK, RING, TRANSACTION = examples("README.md")
+LOCK, RING, SAGA = examples("README.md")
 
 
 def test_readme_starts_with_the_install_cluster_and_test_commands() -> None:
@@ -91,10 +91,8 @@ def test_readme_ring_divides_the_tenants_among_workers(tmp_path: Path) -> None:
         wait_for(lambda: len(polled(second)) == 100, "the second worker takes over")
 
 
-def test_readme_transaction_replaces_both_files(node: int, tmp_path: Path) -> None:
-    run_example(TRANSACTION, node, folder=tmp_path)
-    files = {file.name: file.read_text() for file in tmp_path.iterdir()}
-    assert files == {"prices-eur.txt": "bolt 0.10", "prices-usd.txt": "bolt 0.12"}
+def test_readme_saga_undoes_its_first_step(node: int) -> None:
+    assert run_example(SAGA, node) == ["booked a room in Oslo", "cancelled the room"]
 
 
 def test_readme_quotes_the_measured_rates_of_etcd_clients() -> None:
@@ -138,8 +136,7 @@ def test_front_page_links_every_page() -> None:
 
 def test_chinese_page_starts_and_installs_like_the_readme() -> None:
     """`test_guides` runs the page, but changes or skips these commands."""
-    start, test, *_, install = blocks("docs/zh.md")
-    assert {start, test, install} <= set(blocks("README.md"))
+    assert blocks("docs/zh.md")[:3] == blocks("README.md")[:3]
 
 
 def test_chinese_page_states_as_many_guarantees_as_the_front_page() -> None:

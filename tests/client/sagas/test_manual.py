@@ -22,7 +22,8 @@ REFERENCE = "docs/reference/sagas.md"
 
 
 def check_examples(port: int, folder: Path) -> None:
-    code = "\n".join(examples(GUIDE) + examples(REFERENCE))
+    # tests/contrib runs the example for Sentry, which needs that package.
+    code = "\n".join(it for it in examples(GUIDE) + examples(REFERENCE) if "sentry_sdk" not in it)
     output = run_example(code.replace(".cluster/", f"{folder}/"), port, folder=folder)
     assert output == ["abort by car"]
     with closing(sqlite3.connect(folder / "trips.db")) as db:

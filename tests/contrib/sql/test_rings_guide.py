@@ -1,4 +1,4 @@
-"""The poller of docs/guides/rings.md stores each event once, although its worker freezes."""
+"""The poller of docs/guides/pollers.md stores each event once, although its worker freezes."""
 
 import json
 import signal
@@ -17,7 +17,7 @@ from tests.contrib.sql.databases import on
 from tests.project.reader import examples
 
 pytestmark = pytest.mark.slow
-POLLER = examples("docs/guides/rings.md")[0]
+POLLER = examples("docs/guides/pollers.md")[0]
 TENANTS, EVENTS = 20, 10
 
 
