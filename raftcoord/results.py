@@ -214,6 +214,9 @@ class ParticipantState(TypedDict):
     failure: NotRequired[FailureState]
 
 
+TransactionProblem = Literal["failing", "overdue", "unattended"]
+
+
 class TransactionFields(TypedDict):
     """The fields of a transaction, except those whose structure only the server knows."""
 
@@ -234,6 +237,7 @@ class TransactionFields(TypedDict):
     undoing: NotRequired[bool]
     shrunk: NotRequired[bool]
     holders: NotRequired[int]
+    problems: NotRequired[list[TransactionProblem]]
 
 
 class TransactionState(TransactionFields):
@@ -264,6 +268,9 @@ class TransactionState(TransactionFields):
         shrunk: its participants and `meta` have been deleted to free memory.
         holders: how often a process has locked this open run of a `Saga`. Only a read of one
             transaction has it, from a node that has been running since the run began.
+        problems: `failing` if a participant's last attempt has failed, `overdue` if a function of a
+            `Saga` has been running for too long, `unattended` if no worker takes the run. Only a
+            list that was asked for them has it, and only if there is one.
     """
 
     guards: NotRequired[list[dict[str, Any]]]

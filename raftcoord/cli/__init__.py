@@ -41,6 +41,10 @@ COMMANDS = {
         "worker",
         "Run the steps of sagas and the rounds of pollers until SIGTERM or Ctrl-C.",
     ),
+    "workers": (
+        "workers",
+        "List the workers of sagas and pollers, and the runs that they execute.",
+    ),
 }
 """Module and summary of each command."""
 COMMON_OPTIONS = ("--nodes", "--cluster", "--ca", "--cert", "--key", "--client-name")

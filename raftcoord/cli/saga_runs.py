@@ -1,4 +1,4 @@
-"""The lock of a `Saga`'s run, which tells `raftcoord tx` whether a process is executing it."""
+"""What `raftcoord tx` says about a `Saga`'s run: its steps, and the process that has its lock."""
 
 import time
 from collections.abc import Iterator, Mapping
@@ -10,6 +10,7 @@ from raftcoord.cli.common import get, warn
 from raftcoord.cli.durations import short_duration
 from raftcoord.client import Client, LockTimeout
 from raftcoord.errors import CallerError, Forbidden, LimitReached, Malformed, StateError
+from raftcoord.saga_hooks import is_hook
 from raftcoord.server.saga_names import FORGETTING, saga_prefixes
 
 FORGET_WAIT = 5.0
@@ -24,6 +25,43 @@ def lock_names(record: Mapping[str, Any]) -> list[str]:
     if record.get("ask") != "in_order" or record["decide"] != "auto" or has_urls:
         return []
     return [f"{prefix}{record['id']}" for prefix in saga_prefixes(record.get("key", ""))]
+
+
+def is_run(record: Mapping[str, Any]) -> bool:
+    """Return whether a transaction is the run of a `Saga`."""
+    return bool(lock_names(record))
+
+
+def refusal(record: Mapping[str, Any]) -> str | None:
+    """Name the step whose refusal has aborted a run, such as `charge refused`."""
+    if record.get("reason") != "vote" or not is_run(record):
+        return None
+    parts = record["participants"].items()
+    return next((f"{name} refused" for name, part in parts if part["vote"] == "abort"), None)
+
+
+def describe_step(record: Mapping[str, Any], name: str) -> str:
+    """Return the state of a run's step. The console's `timeline.js` has the same rules."""
+    part = record["participants"][name]
+    missing = (
+        each
+        for each, one in record["participants"].items()
+        if one["vote"] != "commit" and not is_hook(each)
+    )
+    is_reached = bool(part["vote"]) or name == next(missing, None)
+    if part["vote"] == "abort":
+        return "refused" if part["acked"] else "refused, not undone"
+    if record["decision"] == "abort":
+        if part["acked"]:
+            return "undone" if is_reached or part.get("attempts") else "not started"
+        return "done, not undone" if part["vote"] else "may have begun, not undone"
+    if part["vote"]:
+        return "done"
+    if record["state"] == "lost":
+        return "unknown"  # it may have run after the backup
+    if "failure" in part:
+        return "failing"
+    return "not done" if is_reached else "not started"
 
 
 def describe_worker(client: Client, names: list[str], *, is_unfinished: bool) -> str | None:

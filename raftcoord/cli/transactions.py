@@ -30,7 +30,8 @@ from raftcoord.cli.common import (
 from raftcoord.cli.databases.backlog import backlog
 from raftcoord.cli.databases.recover import recover
 from raftcoord.cli.durations import short_duration
-from raftcoord.cli.prefixes import narrow, readable_entries, readable_prefixes
+from raftcoord.cli.prefixes import narrow, readable_prefixes
+from raftcoord.cli.transaction_lists import marked_entries, problems_of
 from raftcoord.client import Client
 from raftcoord.client.extensions import each_page, request, request_in_background, run_in_background
 from raftcoord.errors import (
@@ -43,6 +44,7 @@ from raftcoord.errors import (
     printable,
 )
 from raftcoord.saga_hooks import is_hook
+from raftcoord.server.saga_names import saga_infix
 
 Record = dict[str, Any]
 """Transaction as returned by the HTTP API."""
@@ -59,6 +61,11 @@ _FORGETTING = {
     " assume an abort: first finish or undo every part by hand.",
 }
 """Consequences of `forget`, for each state in which it gives up on participants."""
+_FORGETTING_STEPS = {
+    "committed": "All steps are done, and stay so.",
+    "undoing": "No worker will undo these steps any more, so undo them by hand: {names}.",
+}
+"""The same for the run of a `Saga`."""
 _FORGETTING_HOOKS = "No worker will call these hooks any more, so do their work by hand: {names}."
 _SHRINKING = (
     "Its participants, results, attempts and meta will be deleted. Its id, key and outcome stay"
@@ -67,6 +74,20 @@ _SHRINKING = (
 _CONCURRENT_RETRIES = 64
 _UNFINISHED = ("open", "committed", "undoing")
 _BY_KEY = click.option("--by-key", is_flag=True, help="Treat a number as a key, not as an id.")
+
+
+def _saga_name(context: click.Context, option: click.Parameter, name: str | None) -> str | None:
+    if name is not None and (not name or "/" in name):
+        raise click.BadParameter("give the name alone, such as order for steps/order/")
+    return name
+
+
+_SAGA = click.option(
+    "--saga",
+    metavar="NAME",
+    callback=_saga_name,
+    help="Only the runs of the Saga with this name, whatever its prefix.",
+)
 
 
 @click.group()
@@ -129,30 +150,37 @@ def _find(client: Client, name: str, *, by_key: bool) -> Record:
     type=click.Choice(["commit", "abort"]),
     help="Filter by decision, finished or not. abort includes sagas that were refused and undone.",
 )
+@click.option(
+    "--problem",
+    type=click.Choice(["any", "failing", "overdue", "unattended"]),
+    help="Filter by problem. failing: a last attempt has failed. overdue: a step, undo or hook of a"
+    " Saga has been running for too long. unattended: no worker takes the run.",
+)
+@_SAGA
 @AS_JSON
 @with_client
 def list_transactions(
-    client: Client, prefix: str | None, state: str | None, outcome: str | None, as_json: bool
+    client: Client, prefix: str | None, as_json: bool, **filters: str | None
 ) -> None:
     """List transactions, oldest first, or only those whose key starts with PREFIX.
 
     `step` is the participant that the transaction waits for; of several, the one with the most
     failed `tries`. `next` is the time until its next attempt. `detail` is the last error, or else
-    the outcome. `began` is in local time, and too late by the cluster's outages since then. Empty
-    columns are omitted.
+    the outcome. `began` is in local time, and too late by the cluster's outages since then.
+    `problem` has the values of --problem. Empty columns are omitted.
     """
-    records = readable_entries(client, "transactions", prefix or "", state=state, outcome=outcome)
+    records = marked_entries(client, prefix or "", **filters)
     records.sort(key=getter("id"))
     if as_json:
         show(records, as_json, {})
     else:
         _print_table([_summary(record) for record in records])
-        if state == "aborted" and outcome is None:
+        if filters["state"] == "aborted" and filters["outcome"] is None:
             warn("fully undone transactions are `finished`; list all aborts with --outcome abort")
 
 
 def _print_table(rows: list[dict[str, object]]) -> None:
-    """Print the rows. A last cell that does not fit the terminal gets its own line.
+    """Print the rows. If one does not fit the terminal, its cells from `detail` on get a new line.
 
     `show` would fold ids and keys to make room for it, and is slow with thousands of rows.
     """
@@ -161,20 +189,20 @@ def _print_table(rows: list[dict[str, object]]) -> None:
     lines += [[printable(str(row[title] or "-")) for title in titles] for row in rows]
     widths = [min(max(map(cell_len, column)), MAX_PADDED) for column in zip(*lines, strict=True)]
     room = shutil.get_terminal_size().columns if sys.stdout.isatty() else sys.maxsize
-    for *cells, last in lines:
-        start = "".join(
-            f"{cell}{' ' * (widths[at] - cell_len(cell))}  " for at, cell in enumerate(cells)
-        )
-        click.echo(
-            start + last if cell_len(start + last) <= room else f"{start.rstrip()}\n    {last}"
-        )
+    split = titles.index("detail") if "detail" in titles else len(widths) - 1
+    for line in lines:
+        cells = [cell + " " * (widths[at] - cell_len(cell)) for at, cell in enumerate(line)]
+        if cell_len(text := "  ".join(cells).rstrip()) > room:
+            text = f"{'  '.join(cells[:split]).rstrip()}\n    {'  '.join(cells[split:]).rstrip()}"
+        click.echo(text)
 
 
 def _summary(record: Record) -> dict[str, object]:
     step, *others = _awaited(record) or [""]
     part = record["participants"].get(step, {})
     retries = _retries(part)
-    outcome = [_outcome(record), *(f"{name} refused" for name in saga_hooks.refused(record))]
+    outcome = [_outcome(record), saga_runs.refusal(record)]
+    outcome += [f"{name} refused" for name in saga_hooks.refused(record)]
     return {
         "id": record["id"],
         "key": record.get("key"),
@@ -187,6 +215,7 @@ def _summary(record: Record) -> dict[str, object]:
         "detail": retries.get("error")
         or _last_failure(record, part)
         or "; ".join(filter(None, outcome)),
+        "problem": ",".join(record.get("problems", ())),
     }
 
 
@@ -218,11 +247,13 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
         return
     locks = saga_runs.lock_names(record)
     is_unfinished = _state(record) in _UNFINISHED
+    refusal = saga_runs.refusal(record)
+    problems = problems_of(client, record["key"]) if is_unfinished and "key" in record else []
     _print_fields(
         id=record["id"],
         key=record.get("key"),
         state=_state(record),
-        outcome=_outcome(record),
+        outcome=f"abort ({refusal})" if refusal else _outcome(record),
         failed_guard=_json(record, "guard"),
         ask=record.get("ask"),
         step=saga_hooks.current_step(record),
@@ -233,6 +264,7 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
         meta=_json(record, "meta"),
         details=record.get("shrunk") and "deleted to save memory; only the above is left",
         worker=saga_runs.describe_worker(client, locks, is_unfinished=is_unfinished),
+        problem=", ".join(problems),
     )
     for name, part in record["participants"].items():
         click.echo(f"\n{printable(name)}: {_progress(record, name)}")
@@ -246,22 +278,28 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
             next_try=_next_attempt(retries),
         )
         for attempt in part.get("attempts", ()):
-            _print_fields("  ", attempt=_attempt(name, attempt))
+            _print_fields("  ", attempt=_attempt(record, name, attempt))
 
 
 def _progress(record: Record, name: str) -> str:
     """Describe how far a participant has got, such as `commit vote, abort not acknowledged`."""
     if is_hook(name):
         return saga_hooks.describe(record, name)
+    if saga_runs.is_run(record):
+        return saga_runs.describe_step(record, name)
     part = record["participants"][name]
     acked = "acknowledged" if part["acked"] else "not acknowledged"
     done = f", {record['decision']} {acked}" if record["decision"] else ""
     return f"{part['vote'] or 'no'} vote{done}"
 
 
-def _attempt(name: str, attempt: Record) -> str:
+def _attempt(record: Record, name: str, attempt: Record) -> str:
     """Describe an attempt, such as `14:05:09, 2m3s ago: undo failed with 503: try later`."""
-    kinds = {None: "vote", "commit": "commit", "abort": "undo"}
+    kinds = {
+        None: "step" if saga_runs.is_run(record) else "vote",
+        "commit": "commit",
+        "abort": "undo",
+    }
     what = "hook" if is_hook(name) else kinds[attempt["decision"]]
     status = f" with {attempt['status']}" if attempt["status"] else ""
     text = f": {attempt['text']}" if attempt["text"] else ""
@@ -278,6 +316,7 @@ def _attempt(name: str, attempt: Record) -> str:
 @click.option("--participant", help="Retry those in which this participant fails.")
 @click.option("--url", help="Retry those in which a URL fails that starts with this text.")
 @click.option("--state", type=click.Choice(_UNFINISHED), help="Retry those in this state.")
+@_SAGA
 @AS_JSON
 @with_client
 def retry(
@@ -321,7 +360,13 @@ def _retry_one(client: Client, record: Record, as_json: bool) -> None:
 
 
 def _retry_matching(
-    client: Client, prefix: str | None, participant: str | None, url: str | None, state: str | None
+    client: Client,
+    *,
+    prefix: str | None,
+    participant: str | None,
+    url: str | None,
+    state: str | None,
+    saga: str | None,
 ) -> int:
     """Retry the failing transactions that match, a page at a time, and return their number."""
 
@@ -330,6 +375,7 @@ def _retry_matching(
         is_named = participant in (None, name)
         return is_failing and is_named and retries.get("url", "").startswith(url or "")
 
+    infix = "" if saga is None else saga_infix(saga)
     retried: set[int] = set()  # a retry can move a transaction to a state that is listed later
     prefixes = narrow(client, "transactions", prefix or "", "write")
     for wanted, one in product((state,) if state else _UNFINISHED, prefixes):
@@ -338,6 +384,7 @@ def _retry_matching(
                 record["id"]
                 for record in page
                 if record["id"] not in retried
+                and infix in record.get("key", "")
                 and any(
                     matches(name, _retries(part)) for name, part in record["participants"].items()
                 )
@@ -362,7 +409,12 @@ async def _retry_together(client: Client, numbers: list[int]) -> None:
 def rollback(client: Client, record: Record, as_json: bool) -> None:
     """Abort an open transaction. This is final: every participant must undo its part."""
     order = ", last step first" if record.get("ask") == "in_order" else ""
-    text = f"Transaction {record['id']} is aborted. Participants must undo their parts{order}."
+    who = (
+        "A worker undoes its steps"
+        if saga_runs.is_run(record)
+        else "Participants must undo their parts"
+    )
+    text = f"Transaction {record['id']} is aborted. {who}{order}."
     _report(_post(client, record["id"], "rollback"), text, as_json)
 
 
@@ -420,8 +472,9 @@ def _consequence(record: Record) -> str:
         return _FORGETTING.get(state, _SHRINKING)
     others = ", ".join(name for name in _unacknowledged(record) if not is_hook(name))
     hooks = ", ".join(saga_hooks.unfinished(record))
+    texts = _FORGETTING_STEPS if saga_runs.is_run(record) else _FORGETTING
     sentences = [
-        others and _FORGETTING[state].format(names=others),
+        others and texts[state].format(names=others),
         hooks and _FORGETTING_HOOKS.format(names=hooks),
     ]
     return " ".join(filter(None, sentences))

@@ -39,6 +39,11 @@ def settings_of(client: Client | AsyncClient) -> Settings:
     return Settings(core.urls, core.ca, core.credential, core.name)
 
 
+def owner_prefix(client: Client | AsyncClient) -> str:
+    """Return the start of the names of a client's lock owners and pollers; see `OwnerNames`."""
+    return _core_of(client).owners.prefix
+
+
 def request(client: Client, method: str, target: str, body: Any = None, **options: Any) -> Response:
     """Send a request and block. For options and errors, see `ClusterConnection.request`."""
     return client._core.request(method, target, body, **options)
@@ -68,6 +73,11 @@ def each_page(client: Client, name: str, **query: str | None) -> Iterator[list[A
 def run_in_background(client: Client, coroutine: Coroutine[Any, Any, _T]) -> _T:
     """Run a coroutine in the client's background thread, and block until it returns."""
     return client._core.background.run(coroutine)
+
+
+def start_in_background(client: Client, coroutine: Coroutine[Any, Any, _T]) -> Future[_T]:
+    """Start a coroutine in the client's background thread."""
+    return client._core.background.submit(coroutine)
 
 
 async def request_in_background(client: Client, method: str, target: str) -> Response:

@@ -13,13 +13,14 @@ from typing import Final
 from raftcoord.hashring.algorithms import ALGORITHMS, position
 from raftcoord.hashring.circle import Circle, sorted_chunks
 from raftcoord.hashring.ring import HashRing, count_zones
-from raftcoord.incremental import Incremental
+from raftcoord.incremental import Incremental, batches
 
 PARTITIONS_HASH: Final = "partitions"
 """The `hash` of such a ring. Older clients refuse it, and so cannot compute wrong owners."""
 KEY_ALGORITHM: Final = ALGORITHMS["md5"]
 """The algorithm that places the keys of such a ring."""
 MEMBERS_PER_YIELD: Final = 128
+NAMES_PER_YIELD: Final = 512
 _BITS: Final = 8 * KEY_ALGORITHM.width
 
 PartitionId = int | str
@@ -37,6 +38,23 @@ def partition_ids(partitions: Partitions) -> Sequence[PartitionId]:
 def partition_of(key: str, count: int) -> int:
     """Return the number of a key's partition, among `count` numbered ones."""
     return position(key, KEY_ALGORITHM.id) * count >> _BITS
+
+
+def find_partition(key: str, partitions: Partitions) -> Incremental[PartitionId]:
+    """Return the number or name of a key's partition. Of names, there must be at least one."""
+    if isinstance(partitions, int):
+        return partition_of(key, partitions)
+    target = KEY_ALGORITHM.locate(key.encode())
+
+    def clockwise(name: str) -> tuple[bool, bytes]:
+        point = point_of(name, len(partitions))
+        return point < target, point
+
+    nearest = []
+    for names in batches(partitions, NAMES_PER_YIELD):
+        nearest.append(min(names, key=clockwise))
+        yield
+    return min(nearest, key=clockwise)
 
 
 def partition_at(point: int, count: int) -> int:

@@ -29,6 +29,7 @@ from raftcoord.server.routes import (
     status,
     transactions,
     watch,
+    workers,
 )
 from raftcoord.server.routes.dtm import handlers as dtm
 
@@ -47,6 +48,7 @@ _WITHOUT_SIMPLE = (
     *rings.ROUTES,
     *ring_watches.ROUTES,
     *transactions.ROUTES,
+    *workers.ROUTES,
     *watch.ROUTES,
     *console.ROUTES,
 )

@@ -21,6 +21,11 @@ def saga_prefixes(key: str) -> list[str]:
     return [key[: match.end(1)] for match in _SAGA.finditer(key)]
 
 
+def saga_infix(name: str) -> str:
+    """Return the text that the key of each run of a saga contains, whatever its prefix."""
+    return f"{MARKER}{name}/"
+
+
 def is_saga_prefix(text: str) -> bool:
     """Return whether a text can be `{prefix}steps/{saga}/`."""
     start, _, name = text.removesuffix("/").rpartition("/")

@@ -64,7 +64,7 @@ def test_a_failing_hook_is_shown_retried_and_given_up_as_a_hook(cli, client, dec
     (other,) = set(HOOKS.values()) - {hook}
     begin(client, decision, raising(OSError("down"))).work(client, once=True)
     assert hook in row(cli)
-    assert row(cli).endswith("OSError: down")
+    assert row(cli).endswith("OSError: down failing")
     shown = cli.run("tx", "show", KEY)
     assert f"{hook}: hook, not done" in shown
     assert f"{other}: hook, not called" in shown
@@ -80,7 +80,7 @@ def test_a_hook_behind_a_failing_undo_is_not_the_current_step(cli, client):
     begin(client, "abort", print, undo=raising(OSError("down"))).work(client, once=True)
     assert "undoing pay " in row(cli)
     consequence = " ".join(cli.run("tx", "forget", KEY, "--yes").split())
-    assert "not acknowledged by pay." in consequence
+    assert "undo them by hand: pay." in consequence
     assert HOOKS["abort"] in consequence
 
 

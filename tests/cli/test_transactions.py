@@ -63,10 +63,9 @@ def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_ls_shows_the_failing_step(cli: Cli) -> None:
     _, opened, undoing = lines(cli.run("tx", "ls"))
-    assert opened == f"{OPEN} order/open open payment 2d0h <=11-22T14:05 580 4m50s {ERROR}"
-    assert (
-        undoing == f"{UNDOING} order/undo undoing payment +1 2d0h <=11-22T14:05 580 4m50s {ERROR}"
-    )
+    end = f"2d0h <=11-22T14:05 580 4m50s {ERROR} failing"
+    assert opened == f"{OPEN} order/open open payment {end}"
+    assert undoing == f"{UNDOING} order/undo undoing payment +1 {end}"
     assert lines(cli.run("tx", "ls", "order/o"))[1:] == [opened]
     assert lines(cli.run("tx", "ls", "--state", "undoing"))[1:] == [undoing]
     assert lines(cli.run("tx", "ls", "--state", "lost"))[1:] == [

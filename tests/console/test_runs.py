@@ -34,7 +34,7 @@ def test_hanging_step_leads_to_its_process_in_chinese(
     raftcoord_cluster.advance(301)
     page = visit(window(locale="zh-CN"), raftcoord_cluster)
     expect(page.locator("#health")).to_have_class("ill")
-    page.locator(".problems li", has_text="已在 host-7 中运行").get_by_role("link").click()
+    page.locator(".problems li", has_text="已在 host-7 中运行").get_by_role("link").last.click()
     expect(page.locator(".summary")).to_contain_text("host-7 已执行该事务 5")
     run.release()
     expect(page.locator(".summary")).to_contain_text("没有工作进程在执行该事务")

@@ -259,7 +259,7 @@ async def partitions(run: Run) -> None:
             "": {"version": empty + 1},
             "/shares": {},
             "/watch": {},
-            "/lookup": {"key": "k"},
+            "/lookup": {"key": "k", "partition": "true"},
             "/plan": {"from": empty + 1},
             "/ranges": {"member": text(0)},
         }
@@ -334,6 +334,8 @@ async def claims(run: Run) -> None:
     holder = {**OWNER, "prefix": prefix, "session": session, "steps": steps, "meta": META}
     one_more = ({"prefix": f"a{prefix}"}, {"steps": [*steps, "s"]}, {"meta": LONG_META})
     await limits(run, Call("POST /v1/runs:claim", body={**holder, "wait": 1}), *one_more)
+    await listing(run, "GET /v1/workers")
+    await listing(run, "GET /v1/transactions", problem="any", saga=NAME)
     result: dict[str, Any] = {"a": [[]] * (TransactionBounds.STEP_RESULT_BYTES // 3 - 3)}
     vote = {"token": 1, "participant": participants[0], "vote": "commit", "result": result}
     step = Call("POST /v1/transactions/{id}/steps", [number], {**holder, **vote, "next": True})

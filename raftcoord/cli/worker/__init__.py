@@ -2,6 +2,7 @@
 
 - `loading`: imports the sagas and pollers.
 - `running`: runs them.
+- `announcement`: keeps the process in the list of `raftcoord workers`.
 - `relays`: delivers each database's outbox, and finishes its prepared parts.
 - `stopping`: the signals and `--stop-timeout`.
 - `output`: the log, and what the application prints.

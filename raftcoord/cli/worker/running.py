@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from functools import partial
 
+from raftcoord.cli.worker.announcement import announced
 from raftcoord.cli.worker.loading import needs_async_client
 from raftcoord.cli.worker.stopping import Stop
 from raftcoord.client import AsyncClient, Client, Poller, Saga
@@ -21,20 +22,18 @@ def work_until_stopped(
 
     The main thread only waits, so that no step or round can delay the handling of a signal.
     """
-    if not declared:
-        stop.requested.wait()
     asynchronous = [each for each in declared if needs_async_client(each)]
     blocking = [each for each in declared if each not in asynchronous]
     jobs = []
-    with ExitStack() as exits:
-        if blocking:
-            client = exits.enter_context(Client(nodes, ca=ca))
-            for each in blocking:
-                work = partial(each.work, client, concurrency=concurrency, stop=stop.requested)
-                jobs.append(_spawn(work, stop))
-        if asynchronous:
-            connect = partial(AsyncClient, nodes, ca=ca)
-            in_loop = _work_in_loop(asynchronous, connect, concurrency, stop)
+    async_client = AsyncClient(nodes, ca=ca) if asynchronous else None
+    with Client(nodes, ca=ca) as client, announced(client, async_client, declared, concurrency):
+        if not declared:
+            stop.requested.wait()
+        for each in blocking:
+            work = partial(each.work, client, concurrency=concurrency, stop=stop.requested)
+            jobs.append(_spawn(work, stop))
+        if async_client is not None:
+            in_loop = _work_in_loop(asynchronous, async_client, concurrency, stop)
             jobs.append(_spawn(partial(asyncio.run, in_loop), stop))
         for job in jobs:
             waits.for_any([job])
@@ -61,7 +60,7 @@ def _spawn(work: Callable[[], None], stop: Stop) -> Future[None]:
 
 
 async def _work_in_loop(
-    declared: list[Saga | Poller], connect: Callable[[], AsyncClient], concurrency: int, stop: Stop
+    declared: list[Saga | Poller], client: AsyncClient, concurrency: int, stop: Stop
 ) -> None:
     loop = asyncio.get_running_loop()
     stopped = asyncio.Event()
@@ -72,7 +71,7 @@ async def _work_in_loop(
             loop.call_soon_threadsafe(stopped.set)
 
     threads.start("raftcoord-stop", pass_on)
-    async with connect() as client:
+    async with client:
         works = [each.work(client, concurrency=concurrency, stop=stopped) for each in declared]
         tasks = [asyncio.create_task(work) for work in works]
         # Not a TaskGroup, which would cancel the others' steps and rounds after an error.

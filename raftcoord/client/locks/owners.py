@@ -44,6 +44,11 @@ class OwnerNames:
         self._in_generators: WeakValueDictionary[tuple[str, object], Hold]
         self._in_generators = WeakValueDictionary()
 
+    @property
+    def prefix(self) -> str:
+        """The start of all names, before their last slash. No other client has it."""
+        return self._prefix
+
     def unique_id(self) -> str:
         """Return a new unique string, such as the owner of a slot."""
         return f"{self._prefix}:{next(self._numbers)}"

@@ -215,6 +215,11 @@ class Poller:
         )
 
 
+def name_of(poller: Poller) -> str:
+    """Return the name of a poller and of its ring."""
+    return poller._name
+
+
 def needs_async_client(poller: Poller) -> bool:
     """Return whether a poller has a coroutine function. Raises Malformed if it cannot run."""
     definition = poller._definition()

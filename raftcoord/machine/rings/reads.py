@@ -23,7 +23,7 @@ from raftcoord.hashring import (
     moved_incrementally,
     owned_incrementally,
 )
-from raftcoord.hashring.partitions import Dealt, PartitionId, point_of
+from raftcoord.hashring.partitions import Dealt, PartitionId, find_partition, point_of
 from raftcoord.incremental import Incremental, Shared, finish
 from raftcoord.machine.rings.handoff import Handoff, Incarnation
 from raftcoord.machine.rings.history import (
@@ -214,6 +214,11 @@ class RingReads:
             )
         states = self._states(name, ring, keys)
         return _found(self.points(name), zip(keys, states, strict=True), wanted)
+
+    def find_partition(self, name: str, key: str) -> Incremental[PartitionId] | None:
+        """Return the number or name of a key's partition, or None if the ring has no partitions."""
+        partitions = self.layouts.partitions(name)
+        return find_partition(key, partitions) if partitions else None
 
     def _states(self, name: str, ring: Ring, keys: tuple[str, ...]) -> Iterable[Found]:
         """Return the result of a lookup of each key, without the members."""

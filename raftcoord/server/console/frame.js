@@ -15,6 +15,7 @@ const SECTIONS = [
   "keys",
   "rings",
   "transactions",
+  "workers",
   "sessions",
   "capacity",
   "api",

@@ -16,6 +16,7 @@ import * as rings from "./pages/rings.js";
 import * as sessions from "./pages/sessions.js";
 import * as slots from "./pages/slots.js";
 import * as transactions from "./pages/transactions.js";
+import * as workers from "./pages/workers.js";
 import { announce, closeDialog, whyNot } from "./parts/dialog.js";
 import { loadCluster } from "./parts/indicator.js";
 import { href, readRoute, route, setQuery } from "./router.js";
@@ -38,6 +39,7 @@ const SECTIONS = new Map(
     keys,
     rings,
     transactions,
+    workers,
     sessions,
     capacity: { list: new Capacity() },
   }),

@@ -78,14 +78,35 @@ class _Key(ReadQuery):
     n: Annotated[int | None, queries.integer(1, RingBounds.MEMBERS)] = None
 
 
-async def look_up(context: AppContext, request: Request, params: _Key) -> Response:
+class _Partition(queries.Query):
+    """The request for a key's partition.
+
+    Attributes:
+        partition: `true` also returns the key's partition, if the ring has any. Default: false.
+    """
+
+    partition: Annotated[bool, queries.SWITCH] = False
+
+
+class _OneKey(_Key, _Partition):
+    """The parameters of a lookup of one key, in the order that generated clients know."""
+
+
+async def look_up(context: AppContext, request: Request, params: _OneKey) -> Response:
     """Look up the members responsible for a key."""
     name = request.names[0]
-    result = await read(
-        context, params, lambda: context.machine.rings.find(name, (params.key,), params.n)
-    )
-    (place,) = await context.pacer.run(result.value)
+
+    def query() -> tuple[Incremental[list[Found]], Incremental[int | str] | None]:
+        rings = context.machine.rings
+        finding = rings.find(name, (params.key,), params.n)
+        return finding, rings.find_partition(name, params.key) if params.partition else None
+
+    result = await read(context, params, query)
+    finding, partition = result.value
+    (place,) = await context.pacer.run(finding)
     view = {"members": list(place.members), "version": place.version, "state": _state(place)}
+    if partition is not None:
+        view["partition"] = await context.pacer.run(partition)
     return Response(view | _server(place), result.revision, headers=result.headers)
 
 

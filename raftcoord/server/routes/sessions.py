@@ -106,7 +106,8 @@ class _List(PageQuery):
     own: Annotated[bool, queries.SWITCH] = False
 
 
-def _need_to_list(request: Request) -> Need | None:
+def need_to_list(request: Request) -> Need | None:
+    """Return the permission for a list of sessions or workers, which have the same parameters."""
     with suppress(Malformed):
         if queries.parser_of(_List).parse(request).own:
             return None
@@ -218,7 +219,7 @@ ROUTES = (
     ),
     *declare.group(
         *of_sessions(declare.route("GET", "/v1/sessions", list_sessions, schemas.Sessions)),
-        needs=_need_to_list,
+        needs=need_to_list,
     ),
     *of_one_session(
         declare.query("GET", _SESSION, get_session, schemas.Session),

@@ -78,6 +78,7 @@ class Place(TypedDict):
         members: their ids. The first one owns the key.
         token: with handoff, the fencing token of the member that may serve the key.
         session: with handoff, the session of that member.
+        partition: the number or name of the key's partition, if it was asked for and exists.
     """
 
     members: list[str]
@@ -85,6 +86,7 @@ class Place(TypedDict):
     state: _State
     token: NotRequired[int | None]
     session: NotRequired[int | None]
+    partition: NotRequired[int | str]
 
 
 class Server(TypedDict, total=False):

@@ -108,5 +108,5 @@ def test_operations_have_summaries_and_stable_ids() -> None:
     assert {one["operationId"].partition(".")[0] for one in operations} == {
         *("access", "bundles", "cluster", "console", "elections", "locks", "metrics", "once"),
         *("openapi", "ring_lookups", "ring_shares", "ring_spans", "rings", "sessions", "simple"),
-        *("snapshot", "status", "stream", "transactions", "watch", "budget", "keys"),
+        *("snapshot", "status", "stream", "transactions", "watch", "budget", "keys", "workers"),
     }

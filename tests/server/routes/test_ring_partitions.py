@@ -26,6 +26,20 @@ async def dealt(server, query=""):
 
 
 @in_loop
+async def test_lookup_names_the_partition_that_the_owner_of_a_key_has(monkeypatch) -> None:
+    monkeypatch.setattr("raftcoord.hashring.partitions.NAMES_PER_YIELD", 3)
+    async with served() as server:
+        await server.put(RING, {"partitions": NAMES})
+        for member in "abcd":
+            await join(server, member)
+        own = await dealt(server)
+        for key in range(40):
+            found = (await server.get(f"{RING}/lookup?key={key}&partition=true")).json()
+            assert own[found["members"][0]] == [found["partition"]]
+        assert "partition" not in (await server.get(f"{RING}/lookup?key=1")).json()
+
+
+@in_loop
 async def test_ring_lists_each_member_s_partitions() -> None:
     async with served() as server:
         await server.put(RING, {"partitions": NAMES[::-1]})

@@ -2,10 +2,16 @@
 
 import { h } from "../dom.js";
 import { href } from "../router.js";
-import { duration, has, say, t } from "../texts.js";
+import { duration, has, number, say, t } from "../texts.js";
 
 /** The parts of a subject that have a page, and its section. */
 const SECTIONS = { session: "sessions", ring: "rings", transaction: "transactions" };
+/** The problems that name only one of several transactions, and the filter that lists them all. */
+const FILTERS = {
+  "callbacks-fail": "failing",
+  "step-overdue": "overdue",
+  "run-unattended": "unattended",
+};
 const HIDDEN = "(hidden)";
 
 /** Render a link to an entry. It names the console's path, because /docs shows problems too. */
@@ -19,6 +25,10 @@ export function describe({ code, subject, figures, text }) {
   if (has(`feature.${values.feature}`)) values.records = t(`feature.${values.feature}`);
   for (const [name, section] of Object.entries(SECTIONS))
     if (name in values && values[name] !== HIDDEN) values[name] = link(section, values[name]);
+  if (code in FILTERS) {
+    const all = `/${href("transactions", "", `problem=${FILTERS[code]}`)}`;
+    values.count = h("a", { href: all, title: t("list-them") }, number(values.count));
+  }
   return say(`problem.${code}`, values);
 }
 

@@ -22,7 +22,7 @@ const idsOf = ({ partitions = [] }) =>
 export const countOf = ({ partitions }) => partitions.length ?? partitions;
 
 /** Return a map from each partition of a ring to its owner's id, or null. */
-function ownersOf(ring) {
+export function ownersOf(ring) {
   const owners = new Map(idsOf(ring).map((partition) => [partition, null]));
   for (const { id, partitions = [] } of ring.members)
     for (const partition of partitions) owners.set(partition, id);

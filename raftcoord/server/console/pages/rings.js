@@ -11,6 +11,7 @@ import { redraw } from "../state.js";
 import { number, percent, say, t } from "../texts.js";
 import { circle, hue, movedShare } from "./circle.js";
 import { handoff } from "./handoff.js";
+import { findKeys, ownerSearch } from "./owners.js";
 import { asShares, countOf, listOf, movedCount } from "./partitions.js";
 import { brief, poller, totalsOf } from "./pollers.js";
 
@@ -82,7 +83,10 @@ let colours = new Map();
 let pointed = null;
 
 export const detail = new Detail("rings", {
-  fetch: fetchRing,
+  async fetch(name) {
+    const found = await fetchRing(name);
+    return { ...found, search: await findKeys(found.ring) };
+  },
   body: (found, read) => [
     facts({
       "key-version": String(found.ring.version),
@@ -91,6 +95,7 @@ export const detail = new Detail("rings", {
     }),
     !found.now.members.length && h("p", { class: "note warn" }, t("no-active-member")),
     found.now.moving && handoff(found.now.moving, read),
+    ownerSearch(found.ring, found.now.moving, found.search),
     poller(found.ring),
     section("members", h("div", { class: "ring" }, drawing(found), members(found))),
   ],

@@ -37,10 +37,19 @@ export function lockNames({ id, key = "", ask: kind, decide, participants }) {
   return matches.map((match) => `${key.slice(0, match.index)}${match[1]}${id}`);
 }
 
+/** Return whether a transaction is the run of a `Saga`. */
+export const isRun = (one) => lockNames(one).length > 0;
+
+/** Return the step whose refusal has aborted a run, or undefined. */
+export const refusedStep = (one) =>
+  one.reason === "vote" && isRun(one)
+    ? Object.keys(one.participants).find((name) => one.participants[name].vote === "abort")
+    : undefined;
+
 const readable = (one) => lockNames(one).filter((name) => may("read", "locks", name));
 
 /** Return whether a transaction is a run whose lock the user may not read. */
-const isHidden = (one) => lockNames(one).length > 0 && readable(one).length === 0;
+const isHidden = (one) => isRun(one) && readable(one).length === 0;
 
 /** Return the holder of a run's lock, or null. */
 export const holderOf = (one) => firstHolder(readable(one), look);
@@ -65,7 +74,7 @@ export function worker(one, read) {
     const process = session ? link("sessions", session, owner) : full(owner);
     return say("run-held", { process, time: duration(held_for + passed(read)) });
   }
-  if (!isUnfinished(one) || lockNames(one).length === 0) return null;
+  if (!isUnfinished(one) || !isRun(one)) return null;
   return quiet(isHidden(one) ? t("run-hidden", { lock: lockNames(one)[0] }) : t("run-free"));
 }
 

@@ -4,7 +4,7 @@ import { h } from "../dom.js";
 import { ago, badge, full, json } from "../parts/cells.js";
 import { left } from "../state.js";
 import { duration, t } from "../texts.js";
-import { hookOf } from "./runs.js";
+import { hookOf, isRun } from "./runs.js";
 
 /** Attempts that a node keeps per participant: `KEPT_ATTEMPTS` of `bounds.py`. */
 const KEPT = 8;
@@ -45,10 +45,11 @@ export function timeline(transaction, read) {
 }
 
 /** Return the key of `LOOKS` for a participant. `isReached`: all earlier steps have succeeded. */
-function statusOf({ ask, state, decision, step: current }, name, part, isReached) {
+function statusOf(transaction, name, part, isReached) {
+  const { ask, state, decision, step: current } = transaction;
   const { vote, acked, attempts, callback } = part;
   if (vote === "abort") return "refused";
-  if (decision === "commit") return acked ? "done" : "unacknowledged";
+  if (decision === "commit") return acked || isRun(transaction) ? "done" : "unacknowledged";
   if (decision === "abort") {
     if (!acked) return ask ? "not-undone" : "unacknowledged";
     return isReached || vote || attempts ? "undone" : "not-started";

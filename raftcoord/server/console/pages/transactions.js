@@ -1,20 +1,22 @@
 // Transactions: their states and decisions, and the actions of an operator.
 
 import { h } from "../dom.js";
-import { Refused, ask, lookText, path } from "../node.js";
+import { Refused, ask, look, lookText, path } from "../node.js";
 import { age, badge, json, link, rest, sessionLink, short } from "../parts/cells.js";
 import { Detail, facts, section } from "../parts/detail.js";
 import { action, whyNot } from "../parts/dialog.js";
-import { List, emptyState, example } from "../parts/lists.js";
+import { List, emptyState, example, searchField } from "../parts/lists.js";
 import { href, route, withQuery } from "../router.js";
 import { prefixFor, prefixesFor, state } from "../state.js";
 import { has, number, say, t } from "../texts.js";
+import { retryAll } from "./retries.js";
 import {
   currentStep,
   guarded,
   holderOf,
+  isRun,
   isUnfinished,
-  lockNames,
+  refusedStep,
   unfinishedHooks,
   worker,
 } from "./runs.js";
@@ -30,19 +32,36 @@ const OUTCOMES = ["commit", "abort"];
 /** The filters that can match either outcome. Any other state implies its outcome. */
 const WITH_OUTCOMES = ["finished", "all"];
 
+const PROBLEMS = ["any", "failing", "overdue", "unattended"];
+
+const problem = () => PROBLEMS.find((one) => one === route.query.get("problem")) ?? null;
+const saga = () => route.query.get("saga") || null;
 const outcome = () => OUTCOMES.find((one) => one === route.query.get("outcome")) ?? null;
 const chosen = () =>
-  FILTERS.find((one) => one === route.query.get("state")) ?? (outcome() ? "all" : FILTERS[0]);
+  FILTERS.find((one) => one === route.query.get("state")) ??
+  (outcome() || problem() ? "all" : FILTERS[0]);
 const stateOf = (one) => (one.undoing ? "undoing" : one.state);
 const nameOf = ({ key, id }) => key ?? String(id);
 
 export const list = new List("transactions", {
   named: true,
   id: ({ id }) => id,
-  query: () => ({ state: chosen() === "all" ? null : chosen(), outcome: outcome() }),
-  note: () => [h("div", { key: "filters", class: "filters" }, states(), outcomes()), hint()],
+  query: () => ({
+    state: chosen() === "all" ? null : chosen(),
+    outcome: outcome(),
+    saga: saga(),
+    problem: problem(),
+    problems: true,
+  }),
+  isSparse: () => Boolean(problem() || saga()),
+  controls: () => searchField("ask.in_order", "saga"),
+  note: () => [
+    h("div", { key: "filters", class: "filters" }, states(), outcomes()),
+    h("div", { key: "problems", class: "filters" }, problems(), retryAll(list.prefix(), saga())),
+    hint(),
+  ],
   empty: () =>
-    chosen() === "open"
+    chosen() === "open" && !list.isSparse()
       ? emptyState(t("no-transactions"), firstTransaction())
       : h("p", { class: "empty card" }, t("none-so")),
   columns: [
@@ -93,6 +112,20 @@ function outcomes() {
   return choices(t("outcome"), [null, ...OUTCOMES].map(choice));
 }
 
+/** Render the filter by problem. Choosing one shows all states, so that none hides a match. */
+function problems() {
+  const choice = (wanted) =>
+    h(
+      "a",
+      {
+        href: withQuery(wanted ? { problem: wanted, state: null, outcome: null } : { problem: null }),
+        "aria-current": wanted === problem() && "true",
+      },
+      t(`run-problem.${wanted ?? "unfiltered"}`),
+    );
+  return choices(t("run-problem"), [null, ...PROBLEMS].map(choice));
+}
+
 const choices = (label, links) =>
   h("nav", { class: "choice", "aria-label": label }, h("span", null, label), links);
 
@@ -116,13 +149,22 @@ function isFailing(one) {
 /** Render the state. That of a finished transaction does not tell its decision. */
 function stateBadge(one) {
   const shown = stateOf(one);
-  if (isFailing(one)) return badge(t("state-failing", { state: t(`state.${shown}`) }), "ill");
+  // A run that has failed and now hangs or lacks a worker needs more than a retry.
+  const gravest = one.problems?.at(-1) ?? (isFailing(one) && "failing");
+  if (gravest) {
+    const values = { state: t(`state.${shown}`), problem: t(`run-problem.${gravest}`) };
+    return badge(t("state-with-problem", values), "ill");
+  }
   if (shown !== "finished") return badge(t(`state.${shown}`), TONES[shown]);
   const text = t("finished-with", { decision: t(`decision.${one.decision}`) });
   return badge(text, one.decision === "abort" ? "idle" : "");
 }
 
-const reasonOf = ({ reason }) => (has(`reason.${reason}`) ? t(`reason.${reason}`) : reason);
+function reasonOf(one) {
+  const name = refusedStep(one);
+  if (name !== undefined) return t("step-refused", { name });
+  return has(`reason.${one.reason}`) ? t(`reason.${one.reason}`) : one.reason;
+}
 
 /** Describe on one line what a transaction waits for, or why it was aborted. */
 function progress(one) {
@@ -134,7 +176,7 @@ function progress(one) {
   const step = isUnfinished(one) ? currentStep(one) : one.step;
   if (step && one.state !== "lost") return line(t("at-step", { name: step }));
   if (one.reason) return line(reasonOf(one), "quiet");
-  if (one.state === "finished") return null;
+  if (one.state === "finished" || isRun(one)) return null;
   const done = parts.filter(([, part]) => (one.decision ? part.acked : part.vote)).length;
   return line(t(one.decision ? "n-acknowledged" : "n-voted", { n: done, all: parts.length }));
 }
@@ -170,7 +212,8 @@ async function fetchTransaction(id) {
   try {
     const text = await lookText(path("transactions", id));
     const one = ordered(JSON.parse(text), text);
-    return { ...one, holder: await holderOf(one) };
+    const [holder, problems] = await Promise.all([holderOf(one), problemsOf(one)]);
+    return { ...one, holder, problems };
   } catch (error) {
     if (!(error instanceof Refused && error.problem.type?.endsWith("outcome-lost"))) throw error;
     for (const prefix of prefixesFor("transactions")) {
@@ -181,6 +224,13 @@ async function fetchTransaction(id) {
     }
     throw error;
   }
+}
+
+/** Fetch the problems of a run, which only a list has. */
+async function problemsOf(one) {
+  if (!isRun(one) || !isUnfinished(one)) return undefined;
+  const { transactions } = await look(path("transactions"), { key: one.key, problems: true });
+  return transactions[0]?.problems;
 }
 
 function guards(one) {
@@ -200,10 +250,12 @@ function guards(one) {
 function actions(one) {
   const parts = Object.values(one.participants);
   const canRetry = parts.some(({ callback, failure }) => callback?.active || failure);
-  const consequence = `forget-text.${stateOf(one)}`;
+  const ofRun = `forget-run-text.${stateOf(one)}`;
+  const consequence = isRun(one) && has(ofRun) ? ofRun : `forget-text.${stateOf(one)}`;
+  const rollback = isRun(one) ? "rollback-run-text" : "rollback-text";
   return [
     canRetry && button(one, "retry", "write"),
-    one.state === "open" && button(one, "rollback", "write"),
+    one.state === "open" && button(one, "rollback", "write", rollback),
     has(consequence) && button(one, "forget", "admin", consequence),
   ];
 }
@@ -215,7 +267,7 @@ function button(one, what, verb, text = `${what}-text`) {
     await ask("POST", path("transactions", one.id, what));
     return t(`${what}-done`, { id: name });
   };
-  const needsLock = what === "forget" && isUnfinished(one) && lockNames(one).length > 0;
+  const needsLock = what === "forget" && isUnfinished(one) && isRun(one);
   const hooks = what === "forget" ? unfinishedHooks(one).join(", ") : "";
   return action(t(what), name, whyNot(verb, "transactions", keyOrGid), () => ({
     title: t(`${what}-title`, { id: name }),

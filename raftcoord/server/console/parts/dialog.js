@@ -26,7 +26,7 @@ export function announce(text) {
  * @param what.field label of a text field, if the action needs a value
  * @param what.form further controls, which keep their own values
  * @param what.run performs the action with that value. Its result is announced; an error is shown
- *   in the dialog.
+ *   in the dialog. Its second argument returns whether the user has closed the dialog.
  * @param what.done called after the action has succeeded, if it leads to another page
  */
 export function confirm(what) {
@@ -92,7 +92,7 @@ async function go() {
   mine.busy = true;
   show();
   try {
-    const notice = await mine.run(mine.value);
+    const notice = await mine.run(mine.value, () => asked !== mine || !dialog.open);
     if (asked === mine) dialog.close();
     announce(notice);
     mine.done?.();

@@ -14,28 +14,32 @@ import { table } from "./table.js";
 const SIZE = 50;
 const SORTED = 2_000;
 /** The largest `limit` that a node accepts. */
-const MAX_LIMIT = 1_000;
+export const MAX_LIMIT = 1_000;
 /** Requests per load. A node's page can be short or empty: it limits the work per request. */
 const MAX_REQUESTS = 26;
 
 export class List {
   /**
-   * @param what locks, elections, once, keys, rings, sessions or transactions
+   * @param what locks, elections, once, keys, rings, sessions, transactions or workers
    * @param options.columns see `table.js`. The first has the name or id that the node orders by.
    * @param options.id returns that name or id of an entry
    * @param options.empty renders the page if there is no entry
    * @param options.named whether the node can filter by prefix
    * @param options.size entries per page
    * @param options.query returns further query parameters for the node
+   * @param options.isSparse returns whether those select so few entries that a page should be
+   *   filled from several responses
+   * @param options.lines whether each row is one line; true by default
+   * @param options.concerns kinds of events that reload the list; by default `what`
    * @param options.source returns the API path; by default that of `what`
    * @param options.entries returns the entries of a response; by default its field `what`
    * @param options.extend takes the entries from the node and returns them with more data
    * @param options.controls renders further controls beside the heading
    * @param options.note renders a text above the entries
    */
-  constructor(what, options) {
+  constructor(what, { concerns = [what], ...options }) {
     const defaults = { size: SIZE, source: () => path(what), entries: (page) => page[what] };
-    Object.assign(this, { what }, defaults, options);
+    Object.assign(this, { what, events: concerns, lines: true }, defaults, options);
     /** Last result of `load`: {page, entries, next, read}, or {refused}. */
     this.loaded = null;
     /** The URL's query at the last load. */
@@ -46,7 +50,7 @@ export class List {
 
   /** Kinds of events that reload the list. A sorted one costs the node more, so it only polls. */
   get concerns() {
-    return this.order() ? [] : [this.what];
+    return this.order() ? [] : this.events;
   }
 
   /** Return the order in the URL as {column, descending}, or null for the node's order. */
@@ -80,7 +84,7 @@ export class List {
   }
 
   async loadPage() {
-    const found = await this.fetch(this.afters.at(-1), this.size, 1);
+    const found = await this.fetch(this.afters.at(-1), this.size, this.isSparse?.() ? this.size : 1);
     return this.extend ? { ...found, entries: await this.extend(found.entries) } : found;
   }
 
@@ -155,9 +159,11 @@ export class List {
     const { entries, next, among, read, refused } = this.loaded;
     if (refused) return message(refused);
     if (!entries.length && (next || among === 0)) return [message(t("none-so-far")), this.pager()];
-    if (!entries.length)
-      return route.query.get("prefix") ? message(t("none-begins-so")) : this.empty();
-    const options = { id: this.id, read, lines: true, heading: (column) => this.heading(column) };
+    if (!entries.length) {
+      const isOnlyPrefix = route.query.get("prefix") && !this.isSparse?.();
+      return isOnlyPrefix ? message(t("none-begins-so")) : this.empty();
+    }
+    const options = { id: this.id, read, lines: this.lines, heading: (column) => this.heading(column) };
     const partly = this.named ? "sorted-partly-named" : "sorted-partly";
     return [
       among > 0 && h("p", { key: "partly", class: "note warn" }, t(partly, { n: among })),
@@ -184,17 +190,7 @@ export class List {
   }
 
   filter() {
-    const oninput = ({ target: { value } }) => {
-      setQuery({ prefix: value === prefixFor(this.what) ? null : value });
-      reload();
-    };
-    const typing = { spellcheck: "false", autocomplete: "off", autocapitalize: "off" };
-    return h(
-      "label",
-      { class: "filter" },
-      h("span", null, t("begins-with")),
-      h("input", { type: "search", value: this.prefix(), oninput, ...typing }),
-    );
+    return searchField("begins-with", "prefix", prefixFor(this.what));
   }
 
   /** Render the page buttons if there are several pages. A `disabled` one would lose the focus. */
@@ -214,6 +210,26 @@ export class List {
       button(t("next"), 1, next),
     );
   }
+}
+
+/**
+ * Render a text field that reloads the page.
+ * @param label key of its label's text
+ * @param parameter the parameter of the URL that has its value, unless that is `initial`
+ */
+export function searchField(label, parameter, initial = "") {
+  const oninput = ({ target: { value } }) => {
+    setQuery({ [parameter]: value === initial ? null : value });
+    reload();
+  };
+  const value = route.query.get(parameter) ?? initial;
+  const typing = { spellcheck: "false", autocomplete: "off", autocapitalize: "off" };
+  return h(
+    "label",
+    { class: "filter" },
+    h("span", null, t(label)),
+    h("input", { type: "search", value, oninput, ...typing }),
+  );
 }
 
 /** Render an empty state with a command that creates the first entry. */

@@ -16,6 +16,7 @@ from raftcoord.machine.transactions.callbacks import Callback
 from raftcoord.machine.transactions.failures import Failure
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.operations.health import sagas
 from raftcoord.server.operations.health.sagas import RunSurveyor, StalledRuns
 
 SCAN_BATCH: Final = 5_000
@@ -62,11 +63,13 @@ class Failures(NamedTuple):
         callbacks: number of participants whose last attempt failed.
         transactions: number of transactions with a participant that fails persistently.
         first: transaction id, name and record of the oldest such participant.
+        ids: the transactions with a participant whose last attempt failed, sorted.
     """
 
     callbacks: int
     transactions: int
     first: tuple[int, str, Callback | Failure] | None
+    ids: list[int]
 
 
 class Backlog(NamedTuple):
@@ -86,10 +89,18 @@ class Surveyor:
         self._valid_until = 0.0
         self._runs = RunSurveyor()
 
-    async def survey(self, gateway: Gateway, health: HealthConfig) -> Backlog:
-        """Scan the ring members, the callbacks and the runs of sagas."""
+    async def survey(
+        self, gateway: Gateway, health: HealthConfig, *, must_be_complete: bool = False
+    ) -> Backlog:
+        """Scan the ring members, the callbacks and the runs of sagas.
+
+        Args:
+            must_be_complete: wait for a long scan of the runs. The result before it can be of any
+                age, or empty.
+        """
+        max_wait = None if must_be_complete else sagas.MAX_WAIT
         machine, now = gateway.machine, asyncio.get_running_loop().time
-        runs = await self._runs.survey(gateway, health.max_step_age)
+        runs = await self._runs.survey(gateway, health.max_step_age, max_wait)
         async with self._running:
             if self._last is None or now() >= self._valid_until:
                 handoffs = await _handoffs(gateway, health.max_handoff_age)
@@ -136,16 +147,18 @@ async def _failures(machine: Machine) -> Failures:
     ]
     failing = 0
     numbers: set[int] = set()
+    ids: set[int] = set()
     first = None
     for table in tables:
         async for rows in _slices(table, "attempts"):
             for (number, participant), row in rows:
                 failing += 1
+                ids.add(number)
                 if row.attempts >= PERSISTENT and row.error not in STILL_WORKING:
                     numbers.add(number)
                     if first is None or number < first[0]:
                         first = number, participant, row
-    return Failures(failing, len(numbers), first)
+    return Failures(failing, len(numbers), first, sorted(ids))
 
 
 async def _slices(rows: Mapping[_K, _V], having: str) -> AsyncIterator[Iterator[tuple[_K, _V]]]:

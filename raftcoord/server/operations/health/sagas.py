@@ -5,7 +5,7 @@ taken a waiting run within the threshold, or still advances one that has been du
 """
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from raftcoord.machine.locks.events import SIMPLE_OWNER
@@ -20,7 +20,7 @@ RUNS_PER_BATCH: Final = 500
 RUNS_PER_SECOND: Final = 5_000
 """A survey is reused for one second per this many transactions, which take about 30 ms to scan."""
 MAX_WAIT: Final = 1.0
-"""Seconds after which a request gets the previous result, while the scan continues."""
+"""Seconds after which health gets the previous result, while the scan continues."""
 
 
 class StalledRun(NamedTuple):
@@ -40,14 +40,23 @@ class StalledRun(NamedTuple):
 
 @dataclass(slots=True)
 class Stalled:
-    """The number of runs that stand still for one reason, and the one that has done so longest."""
+    """The runs that stand still for one reason, and the one that has done so longest.
 
-    count: int = 0
+    Attributes:
+        ids: their transactions; sorted in the result of a survey.
+    """
+
+    ids: list[int] = field(default_factory=list)
     longest: StalledRun | None = None
 
-    def add(self, run: StalledRun, count: int = 1) -> None:
-        """Add `count` runs, of which `run` has stood still longest."""
-        self.count += count
+    @property
+    def count(self) -> int:
+        """The number of runs."""
+        return len(self.ids)
+
+    def add(self, run: StalledRun, ids: list[int] | None = None) -> None:
+        """Add a run, or else the runs `ids`, of which `run` has stood still longest."""
+        self.ids += ids or [run.transaction]
         if self.longest is None or run.seconds > self.longest.seconds:
             self.longest = run
 
@@ -72,13 +81,17 @@ class RunSurveyor:
         self._scan: asyncio.Task[None] | None = None
         self._valid_until = 0.0
 
-    async def survey(self, gateway: Gateway, max_age: float) -> StalledRuns:
-        """Return the latest result. With `max_age` 0, only an `attempt_timeout` applies."""
+    async def survey(self, gateway: Gateway, max_age: float, max_wait: float | None) -> StalledRuns:
+        """Return the latest result. With `max_age` 0, only an `attempt_timeout` applies.
+
+        Args:
+            max_wait: seconds after which the previous result will do; None to wait for the scan.
+        """
         if self._scan is None or self._scan.done():
             if gateway.loop.time() < self._valid_until:
                 return self._last
             self._scan = asyncio.create_task(self._refresh(gateway, max_age))
-        done, _ = await asyncio.wait([self._scan], timeout=MAX_WAIT)
+        done, _ = await asyncio.wait([self._scan], timeout=max_wait)
         for scan in done:
             scan.result()
         return self._last
@@ -134,11 +147,13 @@ class _Survey:
             self._busy.add(saga)
 
     def result(self) -> StalledRuns:
-        """Return the counts, without the runs that wait for busy workers."""
+        """Return the stalled runs, without those that wait for busy workers."""
         unattended = Stalled()
         for prefixes, waiting in self._waiting.items():
             if waiting.longest is not None and not any(map(self._is_draining, prefixes)):
-                unattended.add(waiting.longest, waiting.count)
+                unattended.add(waiting.longest, waiting.ids)
+        self._overdue.ids.sort()
+        unattended.ids.sort()
         return StalledRuns(self._overdue, unattended)
 
     def _is_draining(self, saga: str) -> bool:

@@ -95,11 +95,12 @@ def _faults_in(meta: Meta | None) -> Faults:
     if (status := poller_status(meta)) is None:
         return _NO_FAULTS
     return Faults(
-        failing_keys=_count(status.get("failing")),
-        overdue_keys=_count(status.get("overdue")),
+        failing_keys=plausible_count(status.get("failing")),
+        overdue_keys=plausible_count(status.get("overdue")),
         failing_listings=int(status.get("listing_fails") is True),
     )
 
 
-def _count(value: object) -> int:
+def plausible_count(value: object) -> int:
+    """Return a count from a meta, or 0 if it has the wrong type or size."""
     return value if type(value) is int and 0 <= value <= MAX_COUNT else 0

@@ -11,7 +11,6 @@ from raftcoord.commands import (
     name_of_key,
     transaction_need,
 )
-from raftcoord.commands.access import Caller
 from raftcoord.errors import (
     Forgotten,
     Malformed,
@@ -19,6 +18,7 @@ from raftcoord.errors import (
 )
 from raftcoord.machine.transactions import errors, listing
 from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
+from raftcoord.machine.transactions.views import TransactionView
 from raftcoord.server.context import (
     AppContext,
     PageQuery,
@@ -32,7 +32,9 @@ from raftcoord.server.handling import queries
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
+from raftcoord.server.routes.transactions.problems import Problems, Wanted
 from raftcoord.server.routes.transactions.views import may_read_transaction, view_of
+from raftcoord.server.saga_names import saga_infix
 from raftcoord.server.schemas import transactions as schemas
 
 GUARD_BYTES = 2_048
@@ -130,19 +132,49 @@ class _Outcome(queries.Query):
     outcome: Annotated[Vote | None, queries.choice(*get_args(Vote))] = None
 
 
-class _List(_Filters, _Outcome):
+class _Runs(queries.Query):
+    """The parameters that find the runs which need an operator.
+
+    Attributes:
+        saga: only the runs of the `Saga` with this name, whatever its prefix: the transactions
+            whose key contains `steps/NAME/`.
+        problem: only transactions with this problem, or with `any`. It implies `problems`.
+        problems: `true` adds the field `problems`. It can lag by a second for every 5,000
+            unfinished transactions. Default: false.
+    """
+
+    saga: Annotated[str | None, queries.NAME] = None
+    problem: Annotated[Wanted | None, queries.choice(*get_args(Wanted))] = None
+    problems: Annotated[bool, queries.SWITCH] = False
+
+
+class _List(_Filters, _Outcome, _Runs):
     """The parameters of a list of transactions, in the order that generated clients know."""
 
 
 @declare.lists("transactions")
 async def list_transactions(context: AppContext, request: Request, params: _List) -> Response:
     """List transactions."""
+    problems = None
+    if params.problems or params.problem:
+        await read(context, params, lambda: None)  # a follower must catch up before it surveys
+        survey = context.surveyor.survey(context.gateway, context.health, must_be_complete=True)
+        problems = Problems(await survey)
+
+    def view(row: TransactionView) -> schemas.Transaction:
+        entry = view_of(context, request.caller, row)
+        if problems and (found := problems.of(row)):
+            entry["problems"] = found
+        return entry
 
     def query() -> schemas.Transactions:
         if params.key is not None:
-            return {"transactions": _of_key(context, request.caller, params.key), "next": None}
+            return {"transactions": [*map(view, _of_key(context, params.key))], "next": None}
         # The permission for `prefix` is not enough: "d" also selects all of dtm's transactions.
         is_visible = partial(may_read_transaction, context, request)
+        among = None
+        if problems and params.problem:
+            among = problems.candidates(params.problem, params.after)
         rows, cursor = listing.page(
             transactions=context.machine.transactions,
             state=params.state,
@@ -151,8 +183,11 @@ async def list_transactions(context: AppContext, request: Request, params: _List
             prefix=params.prefix,
             is_visible=is_visible,
             outcome=params.outcome,
+            infix="" if params.saga is None else saga_infix(params.saga),
+            among=among,
         )
-        view = partial(view_of, context, request.caller)
+        if problems and params.problem:
+            rows = [row for row in rows if problems.matches(params.problem, row)]
         per_guard = GUARD_BYTES if context.machine.access.begun else 0
         entries, last = page(
             rows, params.limit, lambda row: row.id, view, lambda row: per_guard * len(row.guards)
@@ -163,11 +198,9 @@ async def list_transactions(context: AppContext, request: Request, params: _List
     return Response(result.value, result.revision, headers=result.headers)
 
 
-def _of_key(context: AppContext, caller: Caller, key: str) -> list[schemas.Transaction]:
+def _of_key(context: AppContext, key: str) -> list[TransactionView]:
     number = context.machine.transactions.named(key)
-    if number is None:
-        return []
-    return [view_of(context, caller, context.machine.transactions.get(number))]
+    return [] if number is None else [context.machine.transactions.get(number)]
 
 
 def need(request: Request) -> Need:

@@ -1,0 +1,94 @@
+"""`raftcoord workers`: list the processes that execute sagas and pollers."""
+
+from typing import Any
+
+import click
+
+from raftcoord.cli.common import AS_JSON, getter, pages, show, warn, with_client
+from raftcoord.cli.durations import short_duration
+from raftcoord.cli.prefixes import readable_prefixes
+from raftcoord.client import Client
+from raftcoord.errors import NotFound, StateError
+from raftcoord.saga_hooks import is_hook
+
+_Record = dict[str, Any]
+
+
+@click.command()
+@AS_JSON
+@with_client
+def workers(client: Client, as_json: bool) -> None:
+    """List the workers of sagas and pollers, and the runs that they execute.
+
+    A `silent` worker has stopped renewing its sessions: it is dead, frozen or cut off. It leaves
+    the list when they expire. The second table has each worker's 20 longest-running steps.
+
+    A process without a version is not a current `raftcoord worker`, but an older one or a program
+    that calls `work` or `run`. It is listed only while it executes a run or has a poller.
+    """
+    own = None
+    if "" not in readable_prefixes(client, "sessions"):
+        warn("without the rule `read sessions`, this list has only the workers of your identity")
+        own = "true"
+    try:
+        found = pages(client, "workers", own=own)
+    except NotFound:
+        raise StateError(
+            "a node of 0.7.0 or older cannot list workers: upgrade all nodes, or open the console"
+            " of a newer one"
+        ) from None
+    found.sort(key=lambda worker: (worker["host"] or "", worker["pid"] or 0))
+    show(found, as_json, _WORKER_COLUMNS)
+    runs = [{**run, "worker": worker} for worker in found for run in worker["runs"]]
+    if runs and not as_json:
+        click.echo()
+        show(runs, as_json, _RUN_COLUMNS)
+
+
+def _state(worker: _Record) -> str:
+    if worker["silent"]:
+        return f"silent for {short_duration(worker['last_seen'])}"
+    if worker["run_count"]:
+        return "busy"
+    return "polling" if any(poller.get("keys") for poller in worker["pollers"]) else "idle"
+
+
+def _sagas(worker: _Record) -> list[str]:
+    more = [f"{worker['omitted']} more sagas or pollers"] if worker["omitted"] else []
+    return [*worker["sagas"], *more]
+
+
+def _poller(poller: _Record) -> str:
+    """Describe a poller, such as `tenants (40 keys, 3 failing)`."""
+    if "keys" not in poller:
+        return str(poller["name"])
+    words = [f"{poller['keys']} key{'' if poller['keys'] == 1 else 's'}"]
+    words += [f"{poller[fault]} {fault}" for fault in ("failing", "overdue") if poller[fault]]
+    if poller["listing_fails"]:
+        words.append("listing fails")
+    return f"{poller['name']} ({', '.join(words)})"
+
+
+def _function(run: _Record) -> str:
+    is_undo = run["undoing"] and not is_hook(run["step"])
+    return f"undo {run['step']}" if is_undo else str(run["step"])
+
+
+_WORKER_COLUMNS = {
+    "host": getter("host"),
+    "pid": getter("pid"),
+    "name": getter("name"),
+    "version": getter("version"),
+    "state": _state,
+    "runs": getter("run_count"),
+    "sagas": _sagas,
+    "pollers": lambda worker: map(_poller, worker["pollers"]),
+}
+_RUN_COLUMNS = {
+    "host": getter("worker", "host"),
+    "pid": getter("worker", "pid"),
+    "run": getter("key"),
+    "step": _function,
+    "running for": lambda run: short_duration(run["running_for"]),
+    "problem": lambda run: "overdue" if run["overdue"] else None,
+}

@@ -1,0 +1,148 @@
+"""`raftcoord tx` marks and selects the runs that fail, hang or lack a worker."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from raftcoord.cli import transaction_lists
+from raftcoord.client import Client
+from raftcoord.errors import Malformed
+from raftcoord.machine.transactions import listing
+from raftcoord.server.operations.health import sagas
+from raftcoord.server.routes.transactions import problems
+from tests.cli.helpers import Cli, lines
+from tests.client.harness import InspectedCluster
+from tests.server.operations.saga_runs import Run
+from tests.server.operations.sick_runs import TOO_LONG, begin_runs, sick_runs
+from tests.server.operations.stuck_sagas import begin_working_saga, stuck_sagas
+
+
+@pytest.fixture
+def cli() -> Iterator[Cli]:
+    with InspectedCluster() as here:
+        yield Cli(here)
+
+
+@pytest.fixture
+def client(cli: Cli) -> Iterator[Client]:
+    with cli.here.client() as opened:
+        yield opened
+
+
+def listed(cli: Cli, *words: str) -> list[str]:
+    return [run["key"].rpartition("/")[2] for run in cli.json("tx", "ls", *words)]
+
+
+def test_last_column_marks_every_sick_run(cli: Cli, client: Client) -> None:
+    sick_runs(cli.here, client)
+    rows = [line.split() for line in cli.run("tx", "ls").splitlines()]
+    assert [row[-1] for row in rows] == [
+        "problem",
+        "overdue",
+        "overdue",
+        "-",
+        "unattended",
+        "failing",
+    ]
+    assert "problem overdue" in lines(cli.run("tx", "show", "steps/order/hung-2"))
+
+
+def test_filters_combine_across_pages(
+    cli: Cli, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listing, "MAX_SCANNED", 1)
+    monkeypatch.setattr(problems, "MAX_SCANNED", 1)
+    runs = sick_runs(cli.here, client)
+    assert listed(cli, "--problem", "any") == ["hung-1", "hung-2", "left", "failing"]
+    assert listed(cli, "--problem", "overdue") == ["hung-1", "hung-2"]
+    assert listed(cli, "--problem", "unattended") == listed(cli, "--saga", "refund") == ["left"]
+    assert listed(cli, "--problem", "any", "--saga", "order") == ["hung-1", "hung-2", "failing"]
+    assert listed(cli, "--saga", "ord") == listed(cli, "--problem", "any", "--state", "lost") == []
+    assert listed(cli, "--problem", "any", "shop/") == ["left"]
+    runs["hung-1"].send("rollback")
+    assert listed(cli, "--problem", "any", "--state", "undoing") == ["hung-1"]
+    assert "the name alone" in cli.run("tx", "ls", "--saga", "steps/order/", code=64)
+
+
+def test_run_behind_a_backlog_is_not_marked(cli: Cli, client: Client) -> None:
+    first, _ = Run(client, "1"), Run(client, "2")
+    cli.here.advance(TOO_LONG)
+    assert listed(cli, "--problem", "any") == ["1", "2"]
+    first.take()
+    assert listed(cli, "--problem", "any") == []
+
+
+def test_list_waits_for_a_scan_that_health_does_not_wait_for(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sagas, "MAX_WAIT", 0)
+    monkeypatch.setattr(sagas, "RUNS_PER_BATCH", 1)
+    begin_runs(cli.here, "steps/order/", range(50))
+    cli.here.advance(TOO_LONG)
+    assert len(listed(cli, "--problem", "unattended")) == 50
+
+
+def test_run_that_has_finished_since_the_survey_is_not_listed(
+    cli: Cli, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sagas, "RUNS_PER_SECOND", 0.001)
+    run = Run(client, "1")
+    cli.here.advance(TOO_LONG)
+    assert listed(cli, "--problem", "any") == ["1"]
+    run.finish()
+    assert listed(cli, "--problem", "any") == []
+
+
+def test_callback_is_failing_unless_it_asks_for_more_time(cli: Cli) -> None:
+    cli.here.do(stuck_sagas)
+    cli.here.do(begin_working_saga)
+    assert listed(cli, "--problem", "failing") == ["open", "undo"]
+
+
+def test_retry_selects_by_saga(cli: Cli, client: Client) -> None:
+    for saga in "steps/order/", "shop/steps/order/", "steps/refund/":
+        Run(client, "1", saga=saga).fail("a")
+    assert cli.json("tx", "retry", "--saga", "order") == {"retried": 2}
+
+
+def test_old_node_gives_an_unmarked_list_but_never_an_unfiltered_one(
+    cli: Cli, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pages = transaction_lists.pages
+
+    def without_problems(client: Client, name: str, **query: Any) -> Any:
+        if "problems" in query:
+            raise Malformed("unknown", field="problems", allowed="state, key, prefix, limit")
+        return pages(client, name, **query)
+
+    monkeypatch.setattr(transaction_lists, "pages", without_problems)
+    Run(client, "1")
+    output = cli.run("tx", "ls")
+    assert "steps/order/1" in output
+    assert "does not mark the problems" in output
+    assert "no worker has this run" in cli.run("tx", "show", "steps/order/1")
+    for words in ("--problem", "any"), ("--saga", "order"):
+        assert "cannot filter" in cli.run("tx", "ls", *words, code=1)
+
+
+def test_steps_are_done_refused_or_undone(cli: Cli, client: Client) -> None:
+    def steps() -> list[str]:
+        shown = cli.run("tx", "show", "steps/order/1")
+        assert "vote" not in shown
+        assert "acknowledged" not in shown
+        return [line[3:] for line in lines(shown) if line[1:3] == ": "]
+
+    run = Run(client, "1")
+    run.succeed("a")
+    assert steps() == ["done", "not done", "not started"]
+    run.fail("b")
+    assert steps() == ["done", "failing", "not started"]
+    run.send("votes", participant="b", vote="abort")
+    assert steps() == ["done, not undone", "refused, not undone", "not started"]
+    assert "undo them by hand: a, b." in " ".join(lines(cli.run("tx", "forget", "1", code=64)))
+    for step in "ba":
+        run.send("acks", participant=step)
+    assert steps() == ["undone", "refused", "not started"]
+    assert "outcome abort (b refused)" in lines(cli.run("tx", "show", "1"))
+    assert "abort (vote); b refused" in cli.run("tx", "ls")
