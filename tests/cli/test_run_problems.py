@@ -1,6 +1,5 @@
 """`raftcoord tx` marks and selects the runs that fail, hang or lack a worker."""
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -11,23 +10,13 @@ from raftcoord.errors import Malformed
 from raftcoord.machine.transactions import listing
 from raftcoord.server.operations.health import sagas
 from raftcoord.server.routes.transactions import problems
+from tests.cli.fixtures import cli, client
 from tests.cli.helpers import Cli, lines
-from tests.client.harness import InspectedCluster
 from tests.server.operations.saga_runs import Run
 from tests.server.operations.sick_runs import TOO_LONG, begin_runs, sick_runs
 from tests.server.operations.stuck_sagas import begin_working_saga, stuck_sagas
 
-
-@pytest.fixture
-def cli() -> Iterator[Cli]:
-    with InspectedCluster() as here:
-        yield Cli(here)
-
-
-@pytest.fixture
-def client(cli: Cli) -> Iterator[Client]:
-    with cli.here.client() as opened:
-        yield opened
+__all__ = ["cli", "client"]
 
 
 def listed(cli: Cli, *words: str) -> list[str]:
@@ -92,6 +81,15 @@ def test_run_that_has_finished_since_the_survey_is_not_listed(
     assert listed(cli, "--problem", "any") == ["1"]
     run.finish()
     assert listed(cli, "--problem", "any") == []
+
+
+def test_run_is_not_failing_after_the_operator_has_given_up(cli: Cli, client: Client) -> None:
+    run = Run(client, "1")
+    run.send("rollback")
+    run.fail("a", "abort")
+    assert cli.json("tx", "ls")[0]["problems"] == ["failing"]
+    run.send("forget")
+    assert "problems" not in cli.json("tx", "ls")[0]
 
 
 def test_callback_is_failing_unless_it_asks_for_more_time(cli: Cli) -> None:

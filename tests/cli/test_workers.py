@@ -1,7 +1,6 @@
 """`raftcoord workers`, and the route behind it."""
 
 import socket
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -13,13 +12,14 @@ from raftcoord.cli.worker import announcement
 from raftcoord.client import Client, Saga
 from raftcoord.client.extensions import each_page, request
 from raftcoord.errors import Forbidden, NotFound
+from tests.cli.fixtures import cli, client
 from tests.cli.helpers import Cli, lines
 from tests.cli.workers import workers_in
-from tests.client.harness import InspectedCluster
 from tests.cluster.harness import wait_for
 from tests.server.operations.saga_runs import Run
 from tests.server.operations.sick_runs import TOO_LONG, FakeWorker
 
+__all__ = ["cli", "client"]
 ORDER = "steps/order/"
 APP = """
 import asyncio, pathlib
@@ -34,18 +34,6 @@ async def charge(message):
     while not pathlib.Path("go").exists():
         await asyncio.sleep(0.01)
 """
-
-
-@pytest.fixture
-def cli() -> Iterator[Cli]:
-    with InspectedCluster() as here:
-        yield Cli(here)
-
-
-@pytest.fixture
-def client(cli: Cli) -> Iterator[Client]:
-    with cli.here.client() as opened:
-        yield opened
 
 
 @pytest.mark.slow

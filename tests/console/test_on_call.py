@@ -10,7 +10,8 @@ from raftcoord.client import Client
 from raftcoord.client.extensions import each_page
 from raftcoord.hashring.partitions import partition_of
 from raftcoord.testing import MemoryCluster
-from tests.console.helpers import HOSTILE, Caller, Open, check_layout, visit
+from tests.console.helpers import HOSTILE, Caller, Open, check_layout, sign_in, visit
+from tests.console.teams_helpers import create_team
 from tests.server.operations.saga_runs import Run
 from tests.server.operations.sick_runs import TOO_LONG, FakeWorker, begin_runs, sick_runs
 
@@ -74,7 +75,7 @@ def test_sick_runs_among_10000_are_found_and_retried(
     expect(column(page, 2).nth(1)).to_have_text(overdue)
     page.get_by_role("link", name=text(locale, "any problem")).click()
     expect(column(page, 2)).to_have_text([overdue, overdue, unattended, *[failing] * 3])
-    page.get_by_label("Saga", exact=False).and_(page.locator("input")).fill(HOSTILE)
+    page.get_by_role("searchbox", name="Saga").fill(HOSTILE)
     expect(column(page, 2)).to_have_text([failing] * 2)
     dialog = page.get_by_role("dialog")
     for choice in "Cancel", "Retry":
@@ -106,6 +107,26 @@ def test_retry_continues_after_a_rejected_request(
     dialog.get_by_role("button", name="Retry").click()
     expect(page.locator("#said")).to_have_text("Retried 9 of 9.")
     assert retried(client) == [f"steps/order/{key}" for key in range(9)]
+
+
+def test_team_retries_its_own_runs_and_sees_its_own_workers(
+    window: Open, cluster: MemoryCluster
+) -> None:
+    begun = Caller(cluster)("POST", "access:begin", body={"identity": "root"})
+    admin = Caller(cluster, begun["credential"])
+    teams = {name: create_team(admin, cluster, name) for name in ("shop", "bank")}
+    for name, credential in teams.items():
+        with cluster.client(credential=credential) as member:
+            Run(member, "1", saga=f"{name}/steps/order/").fail("a")
+            FakeWorker(member, f"{name}-host", [])
+    page = visit(window(), cluster, "transactions?problem=any")
+    sign_in(page, teams["shop"])
+    expect(column(page, 1)).to_have_text(["shop/steps/order/1"])
+    page.get_by_role("button", name="Retry all failing").click()
+    page.get_by_role("dialog").get_by_role("button", name="Retry").click()
+    expect(page.locator("#said")).to_have_text("Retried 1 of 1.")
+    page.get_by_role("link", name="Workers").click()
+    expect(column(page, 1).get_by_role("link")).to_have_text(["shop-host"])
 
 
 def test_health_links_to_all_overdue_runs(

@@ -384,6 +384,7 @@ export default {
   "state.all": "all",
   "finished-with": "finished: {decision}",
   "state-with-problem": "{state}: {problem}",
+  "saga": "Saga",
   "run-problem": "Problem",
   "run-problem.unfiltered": "no filter",
   "run-problem.any": "any problem",

@@ -442,6 +442,7 @@ export default {
   "state.all": "全部",
   "finished-with": "已完成：{decision}",
   "state-with-problem": "{state}：{problem}",
+  "saga": "Saga",
   "run-problem": "问题",
   "run-problem.unfiltered": "不筛选",
   "run-problem.any": "任何问题",

@@ -133,10 +133,11 @@ class WorkerScan:
             for session in sessions:
                 if self._identity not in (None, session.identity):
                     continue
-                if self._machine.sessions.holdings[session.id]:
+                if self._machine.sessions.holdings.get(session.id):
                     holding.append(session.id)
                 if session.meta and "worker" in session.meta:
                     self._add_announced(session)
+                    yield
             yield
         for number in holding:
             yield from self._add_holdings(number)

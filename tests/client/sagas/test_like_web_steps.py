@@ -260,7 +260,8 @@ def test_ls_and_show_give_the_tries_and_the_next_attempt(shop: Shop, function: s
     run, (_, state, calls) = begin_failing(shop, function), FAILING[function]
     (row,) = lines(shop.cli.run("tx", "ls", "--state", state))[1:]
     duration, error = r"(\d\dm\d+s|1h0m)", "(OSError|the response status was 503)"
-    assert re.fullmatch(rf"1 {KEY} {state} {calls[-1].lower()} 0s \S+ 1 {duration} {error}", row)
+    start = f"1 {KEY} {state} {calls[-1].lower()}"
+    assert re.fullmatch(rf"{start} 0s \S+ 1 {duration} {error} failing", row)
     shown = "\n".join(lines(shop.cli.run("tx", "show", KEY)))
     assert re.search(f"failed tries 1\nlast error {error}\nnext try {duration}\nattempt ", shown)
     run.wait(0)

@@ -54,7 +54,7 @@ export const list = new List("transactions", {
     problems: true,
   }),
   isSparse: () => Boolean(problem() || saga()),
-  controls: () => searchField("ask.in_order", "saga"),
+  controls: () => searchField("saga", "saga"),
   note: () => [
     h("div", { key: "filters", class: "filters" }, states(), outcomes()),
     h("div", { key: "problems", class: "filters" }, problems(), retryAll(list.prefix(), saga())),

@@ -26,8 +26,8 @@ export const list = new List("workers", {
     { name: "process", kind: "main", cell: process },
     { name: "state", cell: stateBadge },
     { name: "worker-version", cell: ({ version }) => (version ? full(version) : quiet("–")) },
-    { name: "sagas-and-pollers", kind: "text", cell: duties },
-    { name: "executing", kind: "text", cell: executing },
+    { name: "sagas-and-pollers", cell: duties },
+    { name: "executing", kind: "wide", cell: executing },
   ],
 });
 
