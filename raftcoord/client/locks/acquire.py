@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from enum import Enum, auto
 from typing import Any, Final, NamedTuple, Protocol
 
 from raftcoord.client.errors import LockTimeout
@@ -76,12 +77,37 @@ class FirstRequest(NamedTuple):
     earlier: Earlier
 
 
+class State(Enum):
+    """What an acquire knows about the effect of its requests, apart from one in flight.
+
+    - `CERTAIN`: every request was rejected, or its grant was released or is about to be returned.
+      The next request is a new one. If the acquire ends, the sweeper has nothing to do.
+    - `CHECKING`: a certain acquire has received a grant, and asks the cluster whether that still
+      holds. No caller has the grant yet, so if the acquire ends, the sweeper must release it.
+    - `UNSURE`: an earlier request may have been granted, or may still be. The next request must
+      accept that grant, so it is reentrant or repeats the idempotency key. A grant in its response
+      has an unknown age. The sweeper follows even a success, because a node may execute an earlier
+      request after the release.
+
+    Transitions:
+
+        CERTAIN  → CHECKING   a check begins; an unsure acquire stays unsure during its checks
+        CHECKING → CERTAIN    the grant passes the check
+        CHECKING → UNSURE     it does not, and the next request begins
+        any      → UNSURE     a request has an unknown outcome, or meets a stray wait or grant
+        any      → CERTAIN    the acquire has released a grant that it cannot use
+    """
+
+    CERTAIN = auto()
+    CHECKING = auto()
+    UNSURE = auto()
+
+
 class Acquire:
     """One acquire. See `Locker.acquire` for the arguments.
 
     Attributes:
         lease: session of the latest request.
-        unsure: whether an earlier request may have been granted, or may still be.
         until: end of the wait (`clock.now`).
         retry_timeout: infinity for an unlimited wait, which outlasts any outage.
     """
@@ -96,9 +122,9 @@ class Acquire:
         first: FirstRequest | None,
     ) -> None:
         self.lease = None if first is None else first.lease
-        self.unsure = False
         self.until = (now() if first is None else first.began) + wait
         self.retry_timeout = math.inf if wait == math.inf else locker.connection.retry_timeout
+        self._state = State.CERTAIN
         self._locker = locker
         self._spec = spec
         self._owner = owner
@@ -112,6 +138,11 @@ class Acquire:
         self._keyed = spec.kind != "locks" or len(spec.names) > 1
         self._body: dict[str, Any] = {}
         self._key: str | None = None
+
+    @property
+    def needs_sweep(self) -> bool:
+        """Whether the cluster may have, or may still make, a grant that no caller has."""
+        return self._state is not State.CERTAIN
 
     async def run(self) -> HeldLock:
         """Send requests until one is granted. Raises as `Locker.acquire`."""
@@ -151,9 +182,12 @@ class Acquire:
 
     async def _request(self, lease: Lease) -> dict[str, Any]:
         """Send one request, and return its response. Raises as `ClusterConnection.request`."""
+        if self._state is State.CHECKING:  # the check did not pass, but the grant may remain
+            self._state = State.UNSURE
+        is_unsure = self._state is State.UNSURE
         left = self.until - now() if self._wait else 0.0
         # An idempotency key requires an identical request, including the session and the wait.
-        is_replay = self._key is not None and self.unsure and self._body["session"] == lease.id
+        is_replay = self._key is not None and is_unsure and self._body["session"] == lease.id
         if not is_replay:
             self.retire_key()
             self._body = self._spec.request_body(lease.id, self._owner, left)
@@ -161,7 +195,7 @@ class Acquire:
                 self._key = self._locker.connection.lanes.take()
             else:
                 # If a lost request was granted, this one gets that grant, and not AlreadyHeld.
-                self._body["reentrant"] = self.unsure
+                self._body["reentrant"] = is_unsure
         repeats_limited_wait = is_replay and self._body.get("wait") and left != math.inf
         if not repeats_limited_wait:
             return await self._send()
@@ -230,10 +264,10 @@ class Acquire:
                 if now() >= self.until:
                     raise LockTimeout(error.detail, **error.fields) from None
             case OutcomeUnknown():
-                self.unsure = True
+                self._state = State.UNSURE
                 await self._back_off(error, lease)
             case _ if self._is_due_to_stray(error, lease):
-                self.unsure = True
+                self._state = State.UNSURE
                 await self._back_off(_as_unknown(error), lease)
                 await self._remove_stray(error, lease)
             case _ if self.retry_timeout == math.inf and is_transient(error):
@@ -290,14 +324,18 @@ class Acquire:
 
     async def _granted(self, lease: Lease, value: dict[str, Any]) -> HeldLock | None:
         """Return the grant in a response, or None if it has already expired."""
-        spec, expires_at, since = self._spec, None, self._sent_at
+        spec = self._spec
+        expires_at = None
+        since = self._sent_at
+        is_age_unknown = self._wait or self._state is State.UNSURE
         tokens = value.get("tokens") or {spec.names[0]: value["token"]}
         max_hold = spec.fields.get("max_hold")
         if max_hold is not None:
-            if self._wait or self.unsure:  # the grant's age is unknown, and it may have expired
-                was_unsure, self.unsure = self.unsure, True  # until a caller has the grant
+            if is_age_unknown:  # the grant may have expired
+                self._begin_check()
                 name, token = next(iter(tokens.items()))
-                target, since = path_of(spec.kind, name, "check"), now()
+                target = path_of(spec.kind, name, "check")
+                since = now()
                 response = await self._locker.connection.request(
                     "POST", target, {"token": token}, repeatable=True, traffic=None
                 )
@@ -305,7 +343,7 @@ class Acquire:
                 if not checked["holds"]:
                     return None
                 since -= checked["holder"]["held_for"]
-                self.unsure = was_unsure
+                self._pass_check()
             expires_at = expiry_time(since, max_hold)
         if lease.remaining() <= 0:  # the client closes the session, which releases the grant
             return None
@@ -318,10 +356,8 @@ class Acquire:
             expires_at=expires_at,
             key=self._hold_key,
         )
-        if (self._wait or self.unsure) and held.remaining() <= 0:  # its `max_hold` is nearly over
-            await release(self._locker.connection, held)
-            self.unsure = False
-            self.retire_key()
+        if is_age_unknown and held.remaining() <= 0:  # its `max_hold` is nearly over
+            await self._release_unusable(held)
             return None
         return held
 
@@ -331,20 +367,32 @@ class Acquire:
             return False
         if min(held.tokens.values()) > lease.newest_revoked:  # see `Lease.revoke`
             return True
-        was_unsure, self.unsure = self.unsure, True  # until a caller has the grant
+        self._begin_check()
         try:
             await self._locker.verify(held)
         except BaseException:
             lease.transfer(held, self, ignore_loss)
             raise
         if held.remaining() > 0:
-            self.unsure = was_unsure
+            self._pass_check()
             return True
         if lease.transfer(held, self, ignore_loss):
-            await release(self._locker.connection, held)  # the others of several locks
-            self.unsure = False
-            self.retire_key()
+            await self._release_unusable(held)  # the others of several locks
         return False
+
+    def _begin_check(self) -> None:
+        if self._state is State.CERTAIN:
+            self._state = State.CHECKING
+
+    def _pass_check(self) -> None:
+        if self._state is State.CHECKING:
+            self._state = State.CERTAIN
+
+    async def _release_unusable(self, held: HeldLock) -> None:
+        """Release a grant that no caller will get, so that the next request asks for a new one."""
+        await release(self._locker.connection, held)
+        self._state = State.CERTAIN
+        self.retire_key()
 
 
 def _as_unknown(stray: RaftcoordError) -> RaftcoordError:

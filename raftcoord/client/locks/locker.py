@@ -97,13 +97,13 @@ class Locker:
                     first.lease.transfer(first.resource, attempt, ignore_loss)
                 if held is None:  # a reentrant acquire sends no request
                     held = await self._ask(attempt, due, is_admitted=first is not None)
-            if attempt.unsure:
+            if attempt.needs_sweep:
                 # A node may execute an earlier request after the release, and grant the lock again.
                 self._sweep(spec, owner, attempt)
             else:
                 self.registry.unclaim(owner, paths)
         except BaseException as error:
-            is_unsure = attempt.unsure or isinstance(error, OutcomeUnknown)
+            is_unsure = attempt.needs_sweep or isinstance(error, OutcomeUnknown)
             # Without a lease, no request was sent. An exception that is not a RaftcoordError, such
             # as a cancellation, may have interrupted a request that a node still executes.
             if attempt.lease is not None and (is_unsure or not isinstance(error, RaftcoordError)):
