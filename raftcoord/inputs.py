@@ -1,4 +1,4 @@
-"""Text as people save and type it: the encodings of files, TOML, and numbers with units.
+"""Text as people save and type it: the encodings of files, TOML, booleans, and numbers with units.
 
 This module imports only the standard library, because the local cluster uses it.
 """
@@ -13,6 +13,11 @@ from typing import Any, Final
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 """The name of a node or a cluster."""
+BOOLEANS: Final[Mapping[str, bool]] = {
+    **dict.fromkeys(("true", "1", "yes", "on"), True),
+    **dict.fromkeys(("false", "0", "no", "off"), False),
+}
+"""The words for true and false in a setting, in lower case."""
 _LOOKALIKES: Final = ("Zs", "Cf", "Pd", "Pi", "Pf")
 """Unicode categories of spaces, invisible characters, dashes and curly quotes."""
 _SECONDS: Final = {"": 1, "ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3_600, "d": 86_400}

@@ -16,6 +16,7 @@ import msgspec
 from raftcoord import arguments
 from raftcoord.client.json_values import check_value
 from raftcoord.errors import Malformed
+from raftcoord.inputs import BOOLEANS
 
 TTL: Final = 15.0
 WAIT: Final = 30.0
@@ -486,10 +487,10 @@ def parse_standby(value: bool | None) -> bool:
     if value is not None:
         return value
     word = os.environ.get(STANDBY, "").strip().lower()
-    if word in ("", "true", "1", "yes", "on"):
+    if not word:
         return True
-    if word in ("false", "0", "no", "off"):
-        return False
+    if word in BOOLEANS:
+        return BOOLEANS[word]
     text = f"{STANDBY} is {word!r}; use true or false"
     raise Malformed(text, field="standby", allowed="true or false")
 

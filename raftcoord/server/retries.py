@@ -3,10 +3,8 @@
 from typing import NamedTuple, Self
 
 from raftcoord.commands import CallbackOptions
+from raftcoord.saga_backoff import MAX_BACKOFF, MIN_BACKOFF, interval_after
 
-MIN_BACKOFF = 1.0
-MAX_BACKOFF = 300.0
-"""Defaults for the first and the longest interval."""
 MAX_RETRY_AFTER = 3_600.0
 
 
@@ -17,7 +15,7 @@ class Backoff(NamedTuple):
     longest: float = MAX_BACKOFF
 
     @classmethod
-    def of(cls, options: CallbackOptions, default_first: float) -> Self:
+    def of(cls, options: CallbackOptions, default_first: float = MIN_BACKOFF) -> Self:
         """Return a transaction's backoff. A given interval overrides the other's default."""
         first = options.retry_interval / 1000 or default_first
         longest = options.max_retry_interval / 1000 or max(first, MAX_BACKOFF)
@@ -25,7 +23,7 @@ class Backoff(NamedTuple):
 
     def interval(self, failures: int) -> float:
         """Return the interval after this many failures."""
-        return min(self.first * 2.0 ** min(failures - 1, 32), self.longest)
+        return interval_after(failures, first=self.first, longest=self.longest)
 
     def after(self, failures: int, jitter: float) -> float:
         """Return that interval, varied by up to a quarter. `jitter` is in [0, 1)."""

@@ -15,10 +15,11 @@ For a run that a node hands to a worker, that node has applied the same rules.
 import math
 from collections.abc import Container, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.clock import now
+from raftcoord.saga_backoff import MAX_BACKOFF, MIN_BACKOFF, interval_after
 from raftcoord.saga_hooks import (
     UNKNOWN_STEP_DELAY,
     calls_function,
@@ -26,10 +27,6 @@ from raftcoord.saga_hooks import (
     is_hook_of,
     next_to_apply,
 )
-
-MIN_BACKOFF, MAX_BACKOFF = 1.0, 300.0
-"""Default bounds of the delay in seconds, as for the leader's requests."""
-MAX_DOUBLINGS: Final = 32
 
 View = Mapping[str, Any]
 """A transaction as the HTTP API returns it."""
@@ -212,5 +209,4 @@ def _interval(view: View, failures: int) -> float:
     options = view.get("options", {})
     first = options.get("retry_interval", MIN_BACKOFF)
     longest = options.get("max_retry_interval", max(first, MAX_BACKOFF))
-    interval: float = min(first * 2 ** min(failures - 1, MAX_DOUBLINGS), longest)
-    return interval * jitter.uniform(0.75, 1.0)
+    return interval_after(failures, first=first, longest=longest) * jitter.uniform(0.75, 1.0)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from raftcoord.inputs import NAME, parse_duration, parse_size, unquoted
+from raftcoord.inputs import BOOLEANS, NAME, parse_duration, parse_size, unquoted
 from raftcoord.network import split_address
 from raftcoord.server.addresses import normalize
 from raftcoord.server.saga_callbacks import urls
@@ -98,7 +98,7 @@ class Key:
             number = parse_duration(text) if self.kind == "seconds" else parse_size(text)
             return text if number is None else number
         if self.kind == "switch":
-            return _SWITCHES.get(text.lower(), text)
+            return BOOLEANS.get(text.lower(), text)
         if self.kind in LISTS:
             return [part for part in re.split(r"[\s,]+", text) if part]
         return text
@@ -153,10 +153,6 @@ class Key:
 
 TEXTS: Final = ("name", "path", "choice", "url")
 """Kinds that remain strings after parsing."""
-_SWITCHES: Final = {
-    **dict.fromkeys(("true", "1", "yes", "on"), True),
-    **dict.fromkeys(("false", "0", "no", "off"), False),
-}
 
 
 def name_problem(name: str) -> str | None:

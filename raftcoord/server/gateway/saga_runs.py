@@ -21,7 +21,7 @@ from raftcoord.machine.machine import PRIORITY_GRACE, Machine
 from raftcoord.machine.transactions.options import DEFAULTS
 from raftcoord.machine.transactions.records import Transaction
 from raftcoord.saga_hooks import is_hook, next_to_apply
-from raftcoord.server.retries import MIN_BACKOFF, Backoff
+from raftcoord.server.retries import Backoff
 from raftcoord.server.saga_names import FORGETTING, saga_prefixes
 
 WAITED: Final = 10_000
@@ -265,7 +265,7 @@ class SagaRuns:
             end = 0
             failure = transactions.callbacks.failures.table.get((number, name))
             if failure is not None and not failure.retry_requests:
-                backoff = Backoff.of(transactions.options(number), MIN_BACKOFF)
+                backoff = Backoff.of(transactions.options(number))
                 share = 1 - (1 - SHORTEST_BACKOFF) * _scatter(number + failure.time)
                 delay = round(1000 * share * backoff.interval(failure.attempts))
                 end = failure.time + delay + grace
@@ -328,7 +328,7 @@ class SagaRuns:
         if not failed:
             return 0, 0
         counted = transactions.callbacks.failures.table.get((number, name))  # from level 7 on
-        backoff = Backoff.of(transactions.progress.options.get(number) or DEFAULTS, MIN_BACKOFF)
+        backoff = Backoff.of(transactions.progress.options.get(number) or DEFAULTS)
         interval = backoff.interval(len(failed) if counted is None else counted.attempts)
         return failed[-1].time, failed[-1].time + round(interval * 1000)
 

@@ -21,7 +21,7 @@ from raftcoord.commands import (
 )
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.records import Transaction
-from raftcoord.server.retries import MIN_BACKOFF, Backoff
+from raftcoord.server.retries import Backoff
 from raftcoord.server.saga_callbacks.sender import (
     MAX_BODY,
     TIMEOUT,
@@ -135,7 +135,7 @@ class NativeDialect:
         self._time = time
 
     def backoff(self, attempt: Attempt) -> Backoff:
-        return Backoff.of(attempt.options, MIN_BACKOFF)
+        return Backoff.of(attempt.options)
 
     def request(self, attempt: Attempt) -> HttpRequest:
         body = msgspec.json.encode(self._message(attempt))

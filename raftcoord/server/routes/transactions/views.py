@@ -27,7 +27,7 @@ from raftcoord.server.context import (
     seconds_left,
 )
 from raftcoord.server.handling.request import Request
-from raftcoord.server.retries import MIN_BACKOFF, Backoff
+from raftcoord.server.retries import Backoff
 from raftcoord.server.schemas import transactions as schemas
 
 
@@ -92,7 +92,7 @@ def _participant(
 def _failure(
     context: AppContext, failure: FailureView, options: CallbackOptions
 ) -> results.FailureState:
-    interval = Backoff.of(options, MIN_BACKOFF).interval(failure.attempts)
+    interval = Backoff.of(options).interval(failure.attempts)
     left = 0.0 if failure.retry_requests else interval - seconds_ago(context, failure.ago)
     return {
         "attempts": failure.attempts,
