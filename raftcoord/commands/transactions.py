@@ -166,7 +166,7 @@ class CallbackOptions(
             delivery of a decision is never given up.
         request_timeout: milliseconds to wait for a response.
         headers: added to each request. They may contain credentials, so no read returns them.
-        abort_on: statuses that count as an abort vote, in addition to 409.
+        abort_on: see `validation.option_fields.OptionFields`.
         undo: with "in_order", an undo starts only after those of all later steps succeeded.
         trace: `traceparent` and `tracestate` of the request that began the transaction.
     """

@@ -123,7 +123,7 @@ class AsyncMember(Handle):
         makes at the same moment.
 
         Args:
-            **fields: `weight`, `state`, `zone`, `address` or `meta`; see `MemberFields`.
+            **fields: see `MemberFields`.
 
         Raises:
             Malformed: a value is invalid.

@@ -45,7 +45,7 @@ class Entry(NamedTuple):
         version: 0 if the ring does not exist.
         exists: whether the ring has a member of this name.
         session: the member's session; None if it has none or does not exist.
-        fields: the member's weight, state, zone, address and meta, as far as it has them.
+        fields: those of the `MemberFields` that the member has.
     """
 
     version: int

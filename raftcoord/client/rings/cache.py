@@ -44,7 +44,7 @@ _log = logging.getLogger("raftcoord.client")
 
 
 class RingSnapshot:
-    """One version of a ring. `members` maps ids to weight, state, zone, address, meta and so on.
+    """One version of a ring. `members` maps ids to `MemberState`, which has the `MemberFields`.
 
     Args:
         value: the ring's version and settings.

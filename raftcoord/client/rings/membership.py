@@ -44,7 +44,7 @@ class Membership:
     """One member of a ring. Its coroutines run in the background thread.
 
     Args:
-        fields: weight, state, zone, address and meta, as in the HTTP API.
+        fields: the member's `MemberFields`.
         ttl: time to live of the member's session, in seconds.
 
     Attributes:

@@ -42,7 +42,7 @@ class MemberRecord:
     Its methods raise as `ClusterConnection.request`. Writes return the ring's version.
 
     Args:
-        fields: weight, state, zone, address and meta with which the member joins first.
+        fields: the `MemberFields` with which the member joins first.
     """
 
     def __init__(

@@ -118,7 +118,7 @@ class Member(Handle):
         makes at the same moment.
 
         Args:
-            **fields: `weight`, `state`, `zone`, `address` or `meta`; see `MemberFields`.
+            **fields: see `MemberFields`.
 
         Raises:
             Malformed: a value is invalid.

@@ -41,7 +41,7 @@ class Options(TypedDict, total=False):
         max_retry_interval: seconds at which the doubling of that interval stops.
         vote_attempts: failed attempts of one step after which the transaction aborts.
         request_timeout: seconds to wait for a participant's response.
-        abort_on: HTTP statuses that refuse a step, in addition to 409.
+        abort_on: as in the request `POST /v1/transactions`.
         undo: `in_order` if a step is undone only after all later ones.
     """
 
