@@ -35,7 +35,8 @@ def create_first_file(
     Raises:
         Inconsistent: the entries are not consecutive, or end before the commit index.
     """
-    contents = Contents(base[0][1])
+    _, first_index, _ = base[0]
+    contents = Contents(first_index)
     needed = sum(len(command) + 64 for command, _, _ in base) + 256
     data, size = segments.first_bytes(contents, owner, (0, 0), number, needed, segment_bytes)
     start = records.seed(owner.cluster, owner.node, number)

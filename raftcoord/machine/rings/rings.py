@@ -136,17 +136,17 @@ class Rings(RingReads, Resource):
     ) -> Incremental[Ring]:
         """Add and remove named partitions. The others keep their points, so members may stay."""
         members = self.current_members(name)
-        before = (yield from self.points(name)) if ring.settings.handoff else None
+        old_hash_ring = (yield from self.points(name)) if ring.settings.handoff else None
         layout = yield from self.layouts.deal(name, names, before=members, members=members)
         made = self._next(name, ring, ring, None, payer)
         self.layouts.replace(name, layout, made.version)
-        if before is not None:
+        if old_hash_ring is not None:
             change = MemberChange(
                 version=made.version,
                 id=None,
                 was=None,
                 members=members,
-                before=before,
+                before=old_hash_ring,
                 after=(yield from self.points(name)),
                 dead=False,
             )
@@ -163,12 +163,12 @@ class Rings(RingReads, Resource):
             self._sessions.require(session)
         ring = self.table.get(name)
         self._check_version(name, ring, command.if_version)
-        before = None if ring is None else self._members_by_ring[name].get(member_id)
+        old_member = None if ring is None else self._members_by_ring[name].get(member_id)
         # `if_session` keeps a client from changing a member that another session has taken over.
         must_exist = command.if_exists is True or command.if_session is not None
-        if must_exist and not _matches(before, command.if_session):
+        if must_exist and not _matches(old_member, command.if_session):
             raise refuse(UnknownMember, ring=name, member=member_id)
-        if command.if_exists is False and before is not None:
+        if command.if_exists is False and old_member is not None:
             raise refuse(PreconditionFailed, name=member_id, reason="member", ring=name)
         member = Member(
             weight=float(command.weight),
@@ -181,7 +181,7 @@ class Rings(RingReads, Resource):
         )
         # A repeated join creates no version. The encodings are compared, because Python takes 1,
         # 1.0 and True in `meta` for equal.
-        if ring is not None and before is not None and _encode(before) == _encode(member):
+        if ring is not None and old_member is not None and _encode(old_member) == _encode(member):
             return RingChanged(name, ring.version, False)
         # The first join creates a missing ring, with the default settings.
         settings = (
@@ -190,8 +190,8 @@ class Rings(RingReads, Resource):
         points = 0 if ring is None else ring.points
         points += member_points(settings, member.weight)
         # An update replaces the member's points, and is allowed even in a full ring.
-        if before is not None:
-            points -= member_points(settings, before.weight)
+        if old_member is not None:
+            points -= member_points(settings, old_member.weight)
         elif ring is not None and self._full(name):
             raise refuse(
                 LimitReached,
@@ -205,10 +205,10 @@ class Rings(RingReads, Resource):
         # is costly, so their number is limited. `_check_handoff` includes that limit.
         if settings.handoff:
             self._check_handoff(name, settings, member_id, member)
-        elif settings.has_partitions and session is not None and not _matches(before, session):
+        elif settings.has_partitions and session is not None and not _matches(old_member, session):
             self._check_leaving(session)
         # An update within the same session adds nothing to what the session holds.
-        if session is not None and (before is None or before.session != session):
+        if session is not None and (old_member is None or old_member.session != session):
             self._sessions.check_capacity(session)
         # A rejected command must change nothing, so even a new ring is only created here.
         payer = envelope.identity
@@ -221,7 +221,7 @@ class Rings(RingReads, Resource):
                 ring=ring,
                 points=points,
                 member_id=member_id,
-                was=before,
+                old_member=old_member,
                 member=member,
                 payer=payer,
             )
@@ -315,9 +315,9 @@ class Rings(RingReads, Resource):
             for kept in range(ring.first + 1, ring.version + 1):
                 self._forget(name, kept)
             if (partitions := self.layouts.partitions(name)) is not None:
-                before = self.current_members(name)
-                staying = {key: each for key, each in before.items() if each.session is None}
-                dealing = self.layouts.deal(name, partitions, before=before, members=staying)
+                old_members = self.current_members(name)
+                staying = {key: each for key, each in old_members.items() if each.session is None}
+                dealing = self.layouts.deal(name, partitions, before=old_members, members=staying)
                 self.layouts.replace(name, finish(dealing))
             self._restart(name, Ring(settings, version, version, points))
         for incarnation in list(self.handoff.incarnations.rows):
@@ -362,14 +362,17 @@ class Rings(RingReads, Resource):
             self.handoff.begin(name, settings.algorithm.width, version)
         return ring
 
-    def _next(self, name: str, ring: Ring, before: Ring, member_id: str | None, payer: str) -> Ring:
-        """Store `ring` as the version after `before`."""
-        store, version = self._store, before.version + 1
-        first = max(before.first, version - RingBounds.RING_VERSIONS + 1)
-        member = None if member_id is None else self._members_by_ring[name].get(member_id)
-        change = Change(member_id, member, before.settings)
+    def _next(
+        self, name: str, ring: Ring, old_ring: Ring, member_id: str | None, payer: str
+    ) -> Ring:
+        """Store `ring` as the version after `old_ring`."""
+        store = self._store
+        version = old_ring.version + 1
+        first = max(old_ring.first, version - RingBounds.RING_VERSIONS + 1)
+        old_member = None if member_id is None else self._members_by_ring[name].get(member_id)
+        change = Change(member_id, old_member, old_ring.settings)
         self._change_payers.put(self.changes, (name, version), change, payer)
-        if first > before.first:
+        if first > old_ring.first:
             self._forget(name, first)
         made = Ring(ring.settings, version, first, ring.points)
         store.put(self.table, name, made)
@@ -390,7 +393,7 @@ class Rings(RingReads, Resource):
             ring=ring,
             points=points,
             member_id=member_id,
-            was=member,
+            old_member=member,
             member=None,
             payer=payer,
             dead=dead,
@@ -402,7 +405,7 @@ class Rings(RingReads, Resource):
         ring: Ring,
         points: int,
         member_id: str,
-        was: Member | None,
+        old_member: Member | None,
         member: Member | None,
         payer: str,
         *,
@@ -415,44 +418,49 @@ class Rings(RingReads, Resource):
             payer: the identity that is charged for the member and for the record of the change.
             dead: the member leaves because its session has ended.
         """
-        handoff, inside = ring.settings.handoff, self._members_by_ring[name]
-        before = (yield from self._points.load(name, ring, inside)) if handoff else None
+        handoff = ring.settings.handoff
+        inside = self._members_by_ring[name]
+        old_hash_ring = (yield from self._points.load(name, ring, inside)) if handoff else None
         made = self._next(
             name, Ring(ring.settings, ring.version, ring.first, points), ring, member_id, payer
         )
         partitions = self.layouts.partitions(name)
-        former = () if partitions is None else self.current_members(name)
-        self._place(name, member_id, was, member, payer)
+        old_members = () if partitions is None else self.current_members(name)
+        self._place(name, member_id, old_member, member, payer)
         if partitions is not None:
             members = self.current_members(name)
             layout = yield from self.layouts.deal(
-                name, partitions, before=former, members=members, changed=member_id
+                name, partitions, before=old_members, members=members, changed=member_id
             )
             self.layouts.replace(name, layout, made.version)
-        if before is not None:
-            after = yield from self._points.load(name, made, inside)
+        if old_hash_ring is not None:
+            new_hash_ring = yield from self._points.load(name, made, inside)
             change = MemberChange(
                 version=made.version,
                 id=member_id,
-                was=was,
+                was=old_member,
                 members=inside,
-                before=before,
-                after=after,
+                before=old_hash_ring,
+                after=new_hash_ring,
                 dead=dead,
             )
             yield from self.handoff.follow(name, change)
         return made
 
     def _place(
-        self, name: str, member_id: str, before: Member | None, member: Member | None, payer: str
+        self,
+        name: str,
+        member_id: str,
+        old_member: Member | None,
+        member: Member | None,
+        payer: str,
     ) -> None:
-        store, inside, holding = (
-            self._store,
-            self._members_by_ring[name],
-            ("member", name, member_id),
-        )
-        if before is not None and before.session is not None:
-            self._sessions.remove_holding(before.session, holding)
+        """Replace `old_member` with `member` in the table and its indexes. None means absent."""
+        store = self._store
+        inside = self._members_by_ring[name]
+        holding = ("member", name, member_id)
+        if old_member is not None and old_member.session is not None:
+            self._sessions.remove_holding(old_member.session, holding)
         if member is None:
             self._member_payers.delete(self.members, (name, member_id))
             store.unset(inside, member_id)

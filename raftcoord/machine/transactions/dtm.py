@@ -46,15 +46,14 @@ class DtmTransaction(NamedTuple):
     """A dtm transaction as of the current clock.
 
     Args:
+        plan: has no branches if the record `is_bare`.
         refusal: id of the branch that voted abort, and the start of its response.
-        shrunk: the record has no participants left, and the plan no branches.
     """
 
     number: int
     record: Transaction
     plan: DtmPlan
     refusal: tuple[str, str] | None = None
-    shrunk: bool = False
 
     def answer(self) -> TransactionAnswer:
         return self.record.answer(self.number)
@@ -80,7 +79,7 @@ class DtmTransactions(Resource):
             return None
         details = self._transactions.details(number)
         record, plan = details.record, details.plan
-        if record.mark and record.meta:  # see `Details.bare_meta`
+        if record.is_bare and record.meta:  # see `Details.bare_meta`
             plan = DtmPlan(gid, record.meta["trans_type"], (), DtmOptions(), 0, "")
         if plan is None or kind not in (None, plan.kind):
             raise refuse(Malformed, field="gid", id=number, reason="dtm-gid")
@@ -91,7 +90,7 @@ class DtmTransactions(Resource):
             for attempt in history.attempts
             if name in refused and attempt.is_vote
         )
-        return DtmTransaction(number, record, plan, next(refusals, None), record.mark)
+        return DtmTransaction(number, record, plan, next(refusals, None))
 
     def _require(self, gid: str, kind: DtmType) -> DtmTransaction:
         found = self.find(gid, kind)

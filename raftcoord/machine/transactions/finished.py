@@ -135,7 +135,7 @@ class FinishedTable:
         return len(packed or b"")
 
     def get(self, number: int) -> Details | None:
-        """Return a transaction, or None. A shrunk one has only a record, which is a `mark`."""
+        """Return a transaction, or None. A shrunk one has only a record, which `is_bare`."""
         packed: Any = self.whole.rows.get(number)
         if packed is not None:
             return _unpack_whole(packed)

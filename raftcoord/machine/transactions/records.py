@@ -60,8 +60,8 @@ class Transaction(Record, frozen=True):
     """A transaction. `deadline` and `forget_at` are in cluster time, `retention` in ms.
 
     Args:
-        mark: the participants are no longer known. Without `forget_at`, this is the permanent
-            marker of a commit that an operator has forgotten; with it, a shrunk transaction.
+        mark: the stored form of `is_bare`. Read that property, or its two cases `forgotten` and
+            `shrunk`.
         failed: the guard that failed at commit.
         key: caller-defined name.
     """
@@ -94,6 +94,16 @@ class Transaction(Record, frozen=True):
     def undoing(self) -> bool:
         """Whether this is an abort that is kept until participants acknowledge it."""
         return self.decision == "abort" and self.forget_at is None
+
+    @property
+    def is_bare(self) -> bool:
+        """Whether its participants are no longer known, because it is `forgotten` or `shrunk`."""
+        return self.mark
+
+    @property
+    def forgotten(self) -> bool:
+        """Whether this is the permanent marker of a commit that an operator has forgotten."""
+        return self.mark and self.forget_at is None
 
     @property
     def shrunk(self) -> bool:

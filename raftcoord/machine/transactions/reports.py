@@ -71,7 +71,7 @@ class Reports(Resource):
         """Record a failed attempt of a participant without a callback."""
         number, name, decision = command.id, command.participant, command.decision
         record = self._transactions.require(number)
-        if record.mark:
+        if record.is_bare:
             return record.answer(number)
         participant = next((item for item in record.participants if item.name == name), None)
         if participant is None:

@@ -219,7 +219,7 @@ class SagaRuns:
 
     def prefixes(self, number: int, record: Transaction) -> list[str]:
         """Return the `saga_prefixes` of an unfinished run; none for any other transaction."""
-        if record.key is None or record.forget_at is not None or record.mark:
+        if record.key is None or record.forget_at is not None or record.forgotten:
             return []
         transactions = self._machine.transactions
         found = saga_prefixes(record.key)

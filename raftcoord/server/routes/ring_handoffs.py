@@ -1,4 +1,9 @@
-"""The `moving` field of a ring's shares: the ranges that no member may serve, and the cause."""
+"""The `moving` field of a ring's shares: the ranges that no member may serve, and the cause.
+
+A segment's `owner` and `former` owner are *incarnations*: a member id with one session. Each is
+identified by the ring's version in which it joined, which is its `Member.born`.
+`machine.rings.handoff` explains the protocol.
+"""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -28,12 +33,14 @@ def moving(
         None if no member owes an acknowledgement.
     """
     rings = context.machine.rings
-    settings, handoff = rings.table.rows[name].settings, rings.handoff
+    settings = rings.table.rows[name].settings
+    handoff = rings.handoff
     if not settings.handoff or not (waited_for := handoff.waited_for(name)):
         return None
-    formers = {born: handoff.incarnations.rows[name, born] for born in waited_for}
-    ages = {born: context.gateway.handoff_ages.of(name, one) for born, one in formers.items()}
-    owners = {member.born: key for key, member in rings.current_members(name).items()}
+    # The keys of these three are incarnations, by `born`. A former owner owes an acknowledgement.
+    former_owners = {born: handoff.incarnations.rows[name, born] for born in waited_for}
+    ages = {born: context.gateway.handoff_ages.of(name, one) for born, one in former_owners.items()}
+    member_ids = {member.born: key for key, member in rings.current_members(name).items()}
     segments = handoff.frozen(name)
     ids = partition_ids(rings.layouts.partitions(name) or 0)
     digits = len(f"{size - 1:x}")
@@ -43,8 +50,8 @@ def moving(
             "first": f"{first:0{digits}x}",
             "last": f"{last:0{digits}x}",
             "share": (last - first + 1) / size,
-            "from": formers[former].member,
-            "to": owners.get(owner),
+            "from": former_owners[former].member,
+            "to": member_ids.get(owner),
         }
 
     def moving_partitions() -> Incremental[list[schemas.MovingPartition]]:
@@ -53,8 +60,9 @@ def moving(
             for partition in batch:
                 part = segments.cleaned_at(point_of(partition, len(ids)))
                 if part.former != NO_OWNER:
-                    former = formers[part.former].member
-                    found.append({"id": partition, "from": former, "to": owners.get(part.owner)})
+                    source = former_owners[part.former].member
+                    target = member_ids.get(part.owner)
+                    found.append({"id": partition, "from": source, "to": target})
             yield
         return found
 
@@ -74,7 +82,7 @@ def moving(
                 "share": lengths[born] / size,
                 "owed_for": round(ages[born], 3),
             }
-            for born, one in formers.items()
+            for born, one in former_owners.items()
         ]
         view: schemas.Moving = {
             "share": length / size,

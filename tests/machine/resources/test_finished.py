@@ -109,7 +109,7 @@ def test_forgotten_dtm_message_is_not_sent_again(acknowledged: bool) -> None:
     answer, found = sagas.do(message), sagas.machine.dtm.find("g")
     assert (answer.id, answer.state, sagas.active()) == (1, "finished", [])
     assert found is not None
-    assert (found.shrunk, found.plan.status(found.record)) == (True, "succeed")
+    assert (found.record.is_bare, found.plan.status(found.record)) == (True, "succeed")
     assert isinstance(sagas.do(c.AbortDtm("g", "msg")), TransactionDecided)
 
 

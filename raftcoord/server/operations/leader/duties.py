@@ -25,14 +25,19 @@ from raftcoord.errors import CannotApply
 from raftcoord.machine.machine import Machine
 
 
+def _payload(command: AdvanceClock | FoundCluster | RaiseLevel) -> bytes:
+    """Encode a command of the leader itself, which has no gateway, request id or caller."""
+    return encode(Envelope(gateway="", boot=0, seq=0, low=0, identity="", command=command))
+
+
 def advance_payload(term: int) -> bytes:
     """Return a command that only advances the clock. It has no effect in another term."""
-    return encode(Envelope("", 0, 0, 0, "", AdvanceClock(term)))
+    return _payload(AdvanceClock(term))
 
 
 def founding_payload(random: int, first_token: int = 1) -> bytes:
     """Return the first command of a cluster; see `FoundCluster`."""
-    return encode(Envelope("", 0, 0, 0, "", FoundCluster(random, first_token)))
+    return _payload(FoundCluster(random, first_token))
 
 
 def founding_number(machine: Machine, payload: bytes) -> int | None:
@@ -48,7 +53,7 @@ def features(levels: Levels) -> Features:
     return Features(
         known=levels.highest,
         needed=level_of,
-        raising=lambda level: encode(Envelope("", 0, 0, 0, "", RaiseLevel(level))),
+        raising=lambda level: _payload(RaiseLevel(level)),
     )
 
 

@@ -137,7 +137,7 @@ async def _execute_and_wait(
 
 def _has_ended(found: DtmTransaction) -> bool:
     # The permanent marker of a forgotten commit has no `forget_at`.
-    return found.shrunk or found.record.forget_at is not None
+    return found.record.is_bare or found.record.forget_at is not None
 
 
 def _result(result: str, revision: int = 0, **fields: str) -> Response:
@@ -191,7 +191,7 @@ def _view(found: DtmTransaction | None) -> dict[str, Any]:
         "protocol": "http",
         "concurrent": plan.options.concurrent,
     }
-    if found.shrunk:
+    if found.record.is_bare:
         transaction["shrunk"] = True
     if plan.query_prepared:
         transaction["query_prepared"] = plan.query_prepared

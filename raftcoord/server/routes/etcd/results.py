@@ -132,8 +132,11 @@ class Results:
 
     def _position(self) -> int:
         """Return the position in the history before the next operation."""
-        before = self._reply.version - any(self._reply.counts)
-        return self._machine.key_store.history.position_after(before) + self._changes
+        # The reply has the version after the commit. A commit raises the version by one if it
+        # changes any key, and otherwise not at all.
+        version = self._reply.version
+        version_before = version - 1 if any(self._reply.counts) else version
+        return self._machine.key_store.history.position_after(version_before) + self._changes
 
     def _position_at(self, version: int) -> int:
         keys = self._machine.key_store
