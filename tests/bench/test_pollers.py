@@ -16,7 +16,7 @@ from bench.pollers.measure import FULL, TINY, Deployment, Steady
 from bench.pollers.rounds import Logged, moves_in
 from bench.pollers.site import site_in
 from raftcoord.system import LINUX
-from tests.contrib import packages, servers
+from tests.contrib.harness import packages, servers
 
 PREMATURE_HANDOVER = """
 from raftcoord.client.pollers.schedule import Schedule

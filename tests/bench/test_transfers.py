@@ -6,7 +6,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from bench import transfers
-from tests.contrib import servers
+from tests.contrib.harness import servers
 
 
 @pytest.mark.slow

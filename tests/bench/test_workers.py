@@ -17,7 +17,7 @@ from bench.workers import measure, report
 from bench.workers.measure import DBOS, DUE, WAITING, Value
 from bench.workers.meter import Result, Times, processor_seconds
 from raftcoord.system import LINUX
-from tests.contrib import packages, servers
+from tests.contrib.harness import packages, servers
 
 
 def test_only_our_runs_bear_their_share_of_the_start_up() -> None:

@@ -23,7 +23,7 @@ A test without a path is in this module.
 | the same, in a call | a signal, `close` | test_misuse.py, test_faults.py |
 | `raftcoord.simple` | `timeout` | ../simple/test_lock.py, `a_silent_node_ends_a_simple_prepare` |
 | the thread of `MemoryCluster` | `TIMEOUT`, exit | ../testing/test_memory_cluster.py |
-| tooz | the client's timeouts | ../contrib/test_tooz.py |
+| tooz | the client's timeouts | ../contrib/tooz/test_tooz.py |
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ import pytest
 
 from raftcoord.client import GuardFailed
 from raftcoord.testing import MemoryCluster
-from tests.contrib import mysql_server
+from tests.contrib.harness import mysql_server
 from tests.project.reader import examples
 
 FENCE = examples("docs/guides/locks.md")[0]

@@ -17,7 +17,7 @@ from raftcoord.contrib import sql
 from raftcoord.testing import MemoryCluster
 from tests import debian
 from tests.cluster.harness import wait_for
-from tests.contrib.servers import Server
+from tests.contrib.harness.servers import Server
 from tests.project.reader import examples
 
 POSTGRESQL, REDIS, KEYS = examples("docs/guides/fencing.md")

@@ -14,8 +14,8 @@ import pytest
 
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import real_cluster, wait_for
-from tests.contrib.environment import Environment
-from tests.contrib.servers import USER, Server
+from tests.contrib.harness.environment import Environment
+from tests.contrib.harness.servers import USER, Server
 from tests.project.reader import blocks, examples
 from tests.project.runner import ROOT
 from tests.testing.user_project import other_cluster
@@ -275,7 +275,7 @@ def test_a_refused_step_is_never_a_success(environment: Environment, shop: Serve
 def test_participants_and_commit_hooks_in_web_frameworks(
     environment: Environment, raftcoord_cluster: MemoryCluster, shop: Server
 ) -> None:
-    program = (ROOT / "tests/contrib/sagas/web_frameworks.py").read_text()
+    program = (ROOT / "tests/contrib/postgres/web_frameworks.py").read_text()
     output = environment.run("-c", program, str(shop.folder), raftcoord_cluster.address)
     assert output.splitlines() == [
         "automatic django/a django/b fastapi/a fastapi/b flask/a flask/b manual",

@@ -6,8 +6,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from tests.contrib.environment import Environment
-from tests.contrib.servers import USER, Server
+from tests.contrib.harness.environment import Environment
+from tests.contrib.harness.servers import USER, Server
 from tests.project.reader import code_blocks, examples
 from tests.project.runner import ROOT
 

@@ -20,7 +20,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from cluster.environment import ROOT, is_in_venv, read_pins, reexec
-from tests.contrib.environment import uv
+from tests.contrib.harness.environment import uv
 from tests.project.constraints import write_constraints
 
 TOOL_EXTRAS = ("bench", "chaos", "docs")
@@ -69,11 +69,12 @@ DEPENDENCY_TESTS = (
     # click and rich
     *files("cli", "access certs keys manual output proxies serve transactions views"),
     # The database drivers and SQLAlchemy
-    *files("contrib/sagas", "begin_hooks drivers outbox steps waits"),
+    *files("contrib/postgres", "begin_hooks drivers outbox steps waits"),
+    *files("contrib/postgres/two_phase", "postgres"),
     *files(
         "contrib/sql", "async_transactions begin_hooks cancellation fences orm_sessions senders"
     ),
-    *files("contrib", "postgres sqlite"),
+    *files("contrib/sqlite", "sqlite"),
 )
 """Tests of the code that calls each dependency."""
 DEPENDENCY_SAMPLE = (
@@ -87,7 +88,7 @@ DEPENDENCY_SAMPLE = (
     *files("server/operations", "metrics traces"),
     *files("cli", "certs keys views"),
     *files("contrib/sql", "cancellation fences"),
-    *files("contrib", "sqlite"),
+    *files("contrib/sqlite", "sqlite"),
 )
 """The part of `DEPENDENCY_TESTS` that each build runs. It uses every dependency, and must reach the
 code that exists only for an old version."""
@@ -100,7 +101,11 @@ PYTHON_TESTS = (
     *("tests/client/lifetimes", "tests/testing"),
 )
 """Basic tests of code that depends on Python's version. CI runs the others only on the newest."""
-INSTALLING_TESTS = files("contrib", "frameworks greenlets lock_holders tooz")
+INSTALLING_TESTS = (
+    *files("contrib", "frameworks"),
+    *files("contrib/client", "greenlets lock_holders"),
+    *files("contrib/tooz", "tooz"),
+)
 """Tests that build environments of their own, and are all marked `slow`."""
 SERVER_EXTRA_TESTS = files(
     "server/connections", "attacks binding heads parsers_agree reading reads"

@@ -18,7 +18,7 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
-from tests.contrib import servers
+from tests.contrib.harness import servers
 from tests.project.runner import ROOT
 
 POLLED_TWICE = re.compile(r"^positions polled twice: [1-9]", re.M)

@@ -21,8 +21,8 @@ from contextlib import closing, contextmanager, suppress
 from itertools import product
 from pathlib import Path
 
-from tests.contrib import mysql_server, servers
-from tests.contrib.environment import Environment
+from tests.contrib.harness import mysql_server, servers
+from tests.contrib.harness.environment import Environment
 from tests.project.constraints import all_pins, write_constraints
 from tests.project.reader import DOCS, blocks
 

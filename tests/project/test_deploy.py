@@ -32,8 +32,8 @@ from raftcoord.server.flow import departure
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import download
-from tests.contrib.environment import Environment
-from tests.contrib.servers import Server
+from tests.contrib.harness.environment import Environment
+from tests.contrib.harness.servers import Server
 from tests.project.runner import ROOT
 
 DEPLOY = ROOT / "docs" / "deploy"

@@ -23,7 +23,7 @@ from cluster.harness.waiting import wait_for
 from raftcoord.local.data.layout import free_port
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import CALM, run_in_process
-from tests.contrib import servers
+from tests.contrib.harness import servers
 from tests.project.leftovers import left_open
 from tests.project.reader import DOCS, blocks, examples, on_ports, write_launcher
 from tests.project.runner import ROOT

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.contrib.environment import Environment
+from tests.contrib.harness.environment import Environment
 from tests.project.runner import ROOT
 
 PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]

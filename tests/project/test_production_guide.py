@@ -15,7 +15,7 @@ import yaml
 from cluster.harness.waiting import wait_for
 from raftcoord.cli.worker import worker
 from raftcoord.testing import MemoryCluster
-from tests.contrib.environment import Environment
+from tests.contrib.harness.environment import Environment
 from tests.project.leftovers import unfinished
 from tests.project.reader import DOCS
 

@@ -52,7 +52,7 @@ def test_a_static_check_decides_a_run_whose_tests_pass(status: int) -> None:
         ("", "quick"),
         ("--fast -k cluster", "quick"),
         ("tests/contrib -x", "not slow"),
-        ("./tests/contrib/test_postgres.py::test_a", "not slow"),
+        ("./tests/contrib/postgres/two_phase/test_postgres.py::test_a", "not slow"),
         ("--all", ALL),
         ("--fast --slow tests/contrib", ALL),
     ],

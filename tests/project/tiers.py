@@ -56,7 +56,7 @@ BASIC_EXCEPTIONS = (
     "tests/console/test_serving.py",
     "tests/console/test_texts.py",
     # Some of its cases need Python 3.12, and CI runs the other tests on 3.11.
-    "tests/contrib/test_sqlite.py",
+    "tests/contrib/sqlite/test_sqlite.py",
     # Three real nodes, whose leader is killed.
     "tests/cluster/test_real_faults.py::test_the_leader_is_killed_under_load",
     "tests/cluster/test_real_nodes.py::test_a_lock_outlives_its_leader_and_a_whole_restart",
@@ -137,7 +137,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if not selects_basic or not collection_path.is_relative_to(ROOT):
         return None
     name = collection_path.relative_to(ROOT).as_posix()
-    has_exception = any(exception.startswith(name) for exception in BASIC_EXCEPTIONS)
+    # Without the separator, the folder `sql` would match an exception in `sqlite`.
+    has_exception = any(
+        exception == name or exception.startswith((f"{name}/", f"{name}::"))
+        for exception in BASIC_EXCEPTIONS
+    )
     return True if name.startswith(FULL_ONLY) and not has_exception else None
 
 

@@ -1,4 +1,4 @@
-"""`raftcoord_work` with pollers. tests/contrib/test_saga_work.py tries them with Django."""
+"""`raftcoord_work` with pollers. tests/contrib/testing/test_saga_work.py tries them with Django."""
 
 import asyncio
 import sqlite3

@@ -1,4 +1,4 @@
-"""The fixture `raftcoord_work`. tests/contrib/test_saga_work.py tries it with other plugins."""
+"""The fixture `raftcoord_work`. tests/contrib/testing tries it with other plugins."""
 
 import asyncio
 import sqlite3

@@ -17,7 +17,7 @@ import pytest
 
 from tests.client.programs.program import RESOURCES
 from tests.client.programs.rounds import PID_NAMESPACE, Row, Run, play
-from tests.contrib.environment import uv
+from tests.contrib.harness.environment import uv
 
 pytestmark = pytest.mark.slow
 

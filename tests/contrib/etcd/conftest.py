@@ -15,7 +15,7 @@ import pytest
 
 from tests.contrib.etcd.nodes import EtcdNodes, etcd_nodes
 from tests.contrib.etcd.packages import Packages
-from tests.contrib.servers import USER, as_server_user, programs
+from tests.contrib.harness.servers import USER, as_server_user, programs
 
 PATRONI = ("patroni[etcd3]", "psycopg[binary]", "pytest")
 OPENSTACK = ("etcd3gw", "tooz[etcd3gw,redis,memcached,ipc]", "oslotest", "pytest")

@@ -17,7 +17,7 @@ from cluster.harness.waiting import wait_for
 from raftcoord.local.data.layout import HOST, free_port
 from raftcoord.local.processes import Identity, signalled_with_parent
 from tests.contrib.etcd.packages import Packages
-from tests.contrib.servers import USER, as_server_user, programs
+from tests.contrib.harness.servers import USER, as_server_user, programs
 
 SCOPE = "demo"
 PASSWORD = secrets.token_hex()

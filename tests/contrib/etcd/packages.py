@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.contrib.environment import TIMEOUT, Environment
+from tests.contrib.harness.environment import TIMEOUT, Environment
 from tests.project.runner import ROOT
 
 

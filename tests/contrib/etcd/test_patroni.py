@@ -14,7 +14,7 @@ from tests.contrib.etcd.members import SCOPE, Member
 from tests.contrib.etcd.nodes import EtcdNodes, etcd_nodes
 from tests.contrib.etcd.observer import Observer
 from tests.contrib.etcd.packages import Packages
-from tests.contrib.servers import USER, as_server_user
+from tests.contrib.harness.servers import USER, as_server_user
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 PATIENCE = 120

@@ -7,7 +7,7 @@ import pytest
 from raftcoord.local.data.layout import free_port
 from tests.contrib.etcd.nodes import EtcdNodes
 from tests.contrib.etcd.packages import Packages
-from tests.contrib.proxies import Proxy
+from tests.contrib.server.proxies import Proxy
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 WRITES = 205

@@ -1,1 +1,1 @@
-"""Programs that test_frameworks.py runs in an environment with Celery and APScheduler."""
+"""The schedulers. test_frameworks.py runs the cases with Celery and APScheduler."""

@@ -15,9 +15,9 @@ from django.core.management import call_command
 from django.db import connection
 
 from cluster.harness.waiting import wait_for
+from tests.contrib.harness.servers import Server
 from tests.contrib.schedules import django_site
 from tests.contrib.schedules.world import frozen
-from tests.contrib.servers import Server
 
 
 def ago(**duration):

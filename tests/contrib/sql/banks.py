@@ -15,7 +15,7 @@ from raftcoord.contrib.sql.identity import gid_of, prefix_of
 from raftcoord.contrib.sql.operations.parts import meta_of
 from raftcoord.errors import OutcomeUnknown
 from tests.cluster.harness import wait_for
-from tests.contrib.parts import (
+from tests.contrib.harness.parts import (
     Branch,
     locate,
     make_ready,

@@ -14,7 +14,7 @@ import pytest
 
 from raftcoord.client import Client
 from raftcoord.contrib import sql
-from tests.contrib import mysql_server, servers
+from tests.contrib.harness import mysql_server, servers
 from tests.contrib.sql.banks import Bank
 from tests.contrib.sql.databases import KINDS, Database, MySql, Postgres, Sqlite
 from tests.contrib.sql.programs import MYSQL, Rivals

@@ -19,7 +19,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from tests.contrib import packages
+from tests.contrib.harness import packages
 
 KINDS = "postgres", "mysql", "mariadb", "sqlite"
 ASYNC_DRIVERS = "asyncpg", "psycopg_async", "asyncmy", "aiomysql", "aiosqlite"

@@ -9,7 +9,7 @@ from raftcoord.client import Client, Message
 from raftcoord.contrib import sql
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
-from tests.contrib.sagas.participants import serving
+from tests.contrib.postgres.participants import serving
 from tests.contrib.sql.databases import Database
 
 

@@ -16,7 +16,7 @@ from sqlalchemy.ext.asyncio import (
 )
 from sqlalchemy.orm import scoped_session, sessionmaker
 
-from tests.contrib import packages
+from tests.contrib.harness import packages
 from tests.contrib.sql.databases import KINDS, is_async
 from tests.contrib.sql.programs import finish
 

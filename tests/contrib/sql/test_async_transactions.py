@@ -17,7 +17,7 @@ from raftcoord.contrib.postgres import blockers
 from raftcoord.contrib.sql import cancellation
 from raftcoord.errors import OutcomeUnknown, TransactionDecided
 from tests.cluster.harness import wait_for
-from tests.contrib.helpers import absent_standby
+from tests.contrib.harness.helpers import absent_standby
 from tests.contrib.sql.banks import WITHDRAWAL
 from tests.contrib.sql.databases import on, through
 from tests.contrib.sql.pools import Pool, serve, transaction

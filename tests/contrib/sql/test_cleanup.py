@@ -10,7 +10,7 @@ from raftcoord.contrib.mysql.xa import xid_of
 from raftcoord.contrib.sql.identity import gid_of, prefix_of
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
-from tests.contrib.following import following
+from tests.contrib.harness.following import following
 from tests.contrib.sql.databases import DAY, Database, age, execute, on
 from tests.contrib.sql.programs import count_rows
 from tests.contrib.sql.receivers import Outbox, outbox

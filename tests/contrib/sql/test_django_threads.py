@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.contrib import packages
+from tests.contrib.harness import packages
 from tests.project.runner import ROOT
 
 PRELUDE = """

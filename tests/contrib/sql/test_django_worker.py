@@ -5,7 +5,7 @@ import pytest
 from raftcoord.client import Saga
 from tests.cli.workers import workers_in
 from tests.cluster.harness import wait_for
-from tests.contrib import packages
+from tests.contrib.harness import packages
 from tests.contrib.sql.databases import execute, on
 
 pytestmark = pytest.mark.slow

@@ -24,8 +24,8 @@ from raftcoord.contrib.sql import clean_up
 from raftcoord.contrib.sql.recovery import Recovery
 from raftcoord.errors import GuardFailed, Malformed, OutcomeUnknown, TransactionDecided
 from tests.cluster.harness import wait_for
-from tests.contrib.helpers import absent_standby
-from tests.contrib.parts import dying_after_the_decision
+from tests.contrib.harness.helpers import absent_standby
+from tests.contrib.harness.parts import dying_after_the_decision
 from tests.contrib.sql.banks import WITHDRAWAL, each_preparing
 from tests.contrib.sql.databases import DAY, age, execute, on, through
 from tests.contrib.sql.pools import Pool, serve, transaction

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from raftcoord.client import GuardFailed, Misused
 from raftcoord.contrib import sql
 from raftcoord.contrib.mysql.servers import Release
-from tests.contrib import mysql_server
+from tests.contrib.harness import mysql_server
 from tests.contrib.sql.databases import execute, on, through
 from tests.contrib.sql.programs import (
     DO,

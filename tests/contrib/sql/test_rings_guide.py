@@ -12,7 +12,7 @@ import pytest
 
 from tests.cli.workers import workers_in
 from tests.cluster.harness import wait_for
-from tests.contrib import packages
+from tests.contrib.harness import packages
 from tests.contrib.sql.databases import on
 from tests.project.reader import examples
 

@@ -10,7 +10,7 @@ from raftcoord.contrib import sql
 from tests.cli.workers import workers_in
 from tests.client.transport.helpers import begin
 from tests.cluster.harness import wait_for
-from tests.contrib import packages
+from tests.contrib.harness import packages
 from tests.contrib.sql.databases import on
 
 pytestmark = pytest.mark.slow

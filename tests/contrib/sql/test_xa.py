@@ -17,7 +17,7 @@ from raftcoord.client import Client, Misused
 from raftcoord.contrib.mysql import handover, xa
 from raftcoord.contrib.sql import branch, recover, recovery, setup, transaction
 from raftcoord.errors import TransactionDecided
-from tests.contrib.mysql_server import KINDS, Kind, Server
+from tests.contrib.harness.mysql_server import KINDS, Kind, Server
 from tests.contrib.sql.banks import (
     WITHDRAWAL,
     Bank,

@@ -1,0 +1,1 @@
+"""Commands of `raftcoord` that work with databases."""

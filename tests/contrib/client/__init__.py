@@ -1,0 +1,1 @@
+"""The installed client, together with other libraries and with type checkers."""

@@ -1,0 +1,1 @@
+"""Whole applications whose processes, databases and nodes are killed, deployed or upgraded."""

@@ -1,0 +1,1 @@
+"""Database servers, environments and other helpers that several folders of tests share."""

@@ -1,0 +1,1 @@
+"""What is special about PostgreSQL. `tests.contrib.sql` has the common cases."""

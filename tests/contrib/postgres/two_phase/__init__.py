@@ -1,0 +1,1 @@
+"""Two-phase commit on PostgreSQL servers with their own settings, pools and copies."""

@@ -1,1 +1,0 @@
-"""Tests of the barrier and the outbox in PostgreSQL."""

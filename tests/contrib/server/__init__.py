@@ -1,0 +1,1 @@
+"""Nodes behind real proxies, and with dtm's own client."""

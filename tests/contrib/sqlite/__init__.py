@@ -1,0 +1,1 @@
+"""What is special about SQLite. `tests.contrib.sql` has the common cases."""

@@ -1,0 +1,1 @@
+"""`raftcoord.testing` together with other plugins for pytest."""
