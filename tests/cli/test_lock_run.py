@@ -50,12 +50,6 @@ for _ in range(1200):
 """Sleeps in short steps: a signal just before a system call is handled only after the call."""
 
 
-@pytest.fixture
-def here() -> Iterator[InspectedCluster]:
-    with InspectedCluster() as opened:
-        yield opened
-
-
 @pytest.fixture(params=["Linux", "macOS"])
 def system(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Run a test as on each system: `lock run` reads /proc on one, and asks `ps` on the other."""

@@ -167,12 +167,6 @@ HABITS: dict[str, list[tuple[str, str]]] = {
 """The keys to type, each with the output that must follow."""
 
 
-@pytest.fixture
-def here() -> Iterator[InspectedCluster]:
-    with InspectedCluster() as opened:
-        yield opened
-
-
 @pytest.fixture(params=["flock", "lock run"])
 def shell(
     request: pytest.FixtureRequest, here: InspectedCluster, tmp_path: Path

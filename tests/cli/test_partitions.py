@@ -1,7 +1,6 @@
 """The `ring` commands on a ring with partitions."""
 
 import json
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -9,16 +8,9 @@ import pytest
 from raftcoord.cli.partitions import LIST_WIDTH, abridged
 from raftcoord.client.extensions import request
 from tests.cli.helpers import Shell, lines
-from tests.client.harness import InspectedCluster
 
 NAMES = ["acme", "globex", "hooli", "initech"]
 HEADING = "id weight state zone address session"
-
-
-@pytest.fixture
-def shell() -> Iterator[Shell]:
-    with InspectedCluster() as cluster, cluster.client() as client:
-        yield Shell(cluster.address, client)
 
 
 def send(shell: Shell, method: str, path: str, **body: Any) -> Any:

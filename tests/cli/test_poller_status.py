@@ -1,23 +1,13 @@
 """The status of a poller's workers in `ring members`, and its absence from `cluster show`."""
 
-from collections.abc import Iterator
 from typing import Any
-
-import pytest
 
 from raftcoord.client.extensions import request
 from tests.cli.helpers import Shell, lines
-from tests.client.harness import InspectedCluster
 from tests.poller_statuses import FAILING, HEALTHY, INVALID, NO_STATUS, UNLISTED
 
 HEADING = "id weight state zone address session"
 STATUS = "keys failing overdue listing error"
-
-
-@pytest.fixture
-def shell() -> Iterator[Shell]:
-    with InspectedCluster() as cluster, cluster.client() as client:
-        yield Shell(cluster.address, client)
 
 
 def publish(shell: Shell, member: str, status: Any, **fields: Any) -> None:

@@ -4,10 +4,12 @@ from collections.abc import Iterator
 
 import pytest
 
+from raftcoord.client import Client
 from raftcoord.client.core import Core
 from raftcoord.client.runtime import exits
 from tests.client.harness import AsyncDriver, Driver, InspectedCluster, SyncDriver
 from tests.client.simulated import Scene, simulated_scene
+from tests.client.virtual import VirtualWorld, virtual_world
 
 
 @pytest.fixture(params=[AsyncDriver, SyncDriver], ids=["async", "sync"])
@@ -39,3 +41,17 @@ def _stop_leftover_clients() -> Iterator[None]:
     for holder in exits.holders():
         if isinstance(holder, Core) and holder not in earlier:
             holder.background.stop()
+
+
+@pytest.fixture
+def client(cluster: InspectedCluster) -> Iterator[Client]:
+    """Provide a blocking client of `cluster`."""
+    with cluster.client() as opened:
+        yield opened
+
+
+@pytest.fixture
+def world() -> Iterator[VirtualWorld]:
+    """Provide a node and its clients in virtual time."""
+    with virtual_world() as opened:
+        yield opened

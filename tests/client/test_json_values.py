@@ -1,7 +1,6 @@
 """A value that arrives with another type is rejected by keys, and sent with a warning elsewhere."""
 
 import warnings
-from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -39,12 +38,6 @@ ONLY_IN_RESULTS = [
     (float("nan"), None),
     ({7: 1}, {"7": 1}),
 ]
-
-
-@pytest.fixture
-def client(cluster: harness.InspectedCluster) -> Iterator[Client]:
-    with cluster.client() as opened:
-        yield opened
 
 
 @pytest.mark.parametrize(("value", "arrived"), CONVERTED)

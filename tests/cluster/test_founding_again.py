@@ -3,7 +3,6 @@
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,14 +15,6 @@ from raftcoord.local.data.layout import free_port
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, NodeProcess, OwnNodes, request
 from tests.released import V0_1_0B, Release, each_release_since, released_build
-
-
-@pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[OwnNodes]:
-    made = OwnNodes(tmp_path)
-    made.configure()
-    yield made
-    made.close()
 
 
 def open_session(port: int) -> int:

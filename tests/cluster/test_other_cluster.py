@@ -1,24 +1,14 @@
 """Real nodes keep out a node whose data belongs to another cluster of the same name."""
 
 import shutil
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from tests.cluster.harness import wait_for
-from tests.cluster.own_nodes import NAMES, OwnNodes
+from tests.cluster.own_nodes import NAMES
 from tests.released import FIRST, ROOT, V0_4_0, V0_5_0, released_build
 
 REFUSAL = "different clusters of the same name"
-
-
-@pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[OwnNodes]:
-    made = OwnNodes(tmp_path)
-    made.configure()
-    yield made
-    made.close()
 
 
 def build_of(release):

@@ -11,15 +11,8 @@ import pytest
 
 from raftcoord.client import LockLost
 from tests.client.helpers import fail_task_group
-from tests.client.virtual import virtual_world
 
 each_count = pytest.mark.parametrize("group_fails", [False, True], ids=["exact", "raised"])
-
-
-@pytest.fixture
-def world():
-    with virtual_world() as opened:
-        yield opened
 
 
 def response_at_loss(grant):

@@ -13,13 +13,6 @@ import pytest
 from raftcoord.client import AsyncLock, LockTimeout
 from raftcoord.client.locks import askers
 from raftcoord.errors import NotHolder
-from tests.client.virtual import virtual_world
-
-
-@pytest.fixture
-def world():
-    with virtual_world() as opened:
-        yield opened
 
 
 async def in_gather(call):

@@ -23,12 +23,6 @@ Run = Callable[[Callable[[], Any]], Any]
 """Runs a job in a pool and returns its result."""
 
 
-@pytest.fixture
-def client(cluster: InspectedCluster) -> Iterator[Client]:
-    with cluster.client() as opened:
-        yield opened
-
-
 @pytest.fixture(params=["executor", "to_thread", "multiprocessing"])
 def run(request: pytest.FixtureRequest) -> Iterator[Run]:
     """Provide a pool with a single thread."""

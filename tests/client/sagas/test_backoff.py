@@ -81,12 +81,6 @@ def cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.fixture
-def client(cluster: InspectedCluster) -> Iterator[Client]:
-    with cluster.client() as opened:
-        yield opened
-
-
-@pytest.fixture
 def clock(cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch) -> Clock:
     made, wait = Clock(cluster), TrackedTransaction.wait
 

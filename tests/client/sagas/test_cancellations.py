@@ -7,17 +7,10 @@ import pytest
 from raftcoord.client import Saga
 from raftcoord.client.sagas.adapters import AsyncAdapter
 from tests.client.helpers import fail_task_group
-from tests.client.virtual import virtual_world
 
 
 async def last_error(saga, client):
     return (await saga.run(client, wait=0)).attempts["step"][-1]["text"]
-
-
-@pytest.fixture
-def world():
-    with virtual_world() as opened:
-        yield opened
 
 
 def test_timeout_after_a_failed_task_group_is_a_failed_attempt(world):

@@ -24,12 +24,6 @@ PATIENT = {"retry_interval": HOUR}
 
 
 @pytest.fixture
-def client(cluster):
-    with cluster.client() as opened:
-        yield opened
-
-
-@pytest.fixture
 def sent(monkeypatch):
     """Count the requests about runs by the last word of their path. No claim times out."""
     monkeypatch.setattr(dispatch, "WAIT", WAIT_TIMEOUT)

@@ -13,12 +13,6 @@ from tests.client.sagas.helpers import Hooked, Order
 HOUR = 3_600
 
 
-@pytest.fixture
-def client(cluster):
-    with cluster.client() as opened:
-        yield opened
-
-
 def test_each_on_commit_is_retried_by_itself_beyond_all_limits(driver):
     async def scenario(d):
         order = Hooked(options={"vote_attempts": 1}, M=[OSError()] * 3)

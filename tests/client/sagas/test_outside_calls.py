@@ -6,12 +6,6 @@ from raftcoord.client import Message, StepRefused
 from tests.client.sagas.helpers import Order
 
 
-@pytest.fixture
-def client(cluster):
-    with cluster.client() as opened:
-        yield opened
-
-
 def test_derivation_of_the_keys_never_changes():
     """A later version must refund what this one has charged."""
     message = Message("test", 7, "charge", uid="5f3a-7")

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from itertools import chain, repeat
 from types import SimpleNamespace
 from typing import Any
@@ -28,12 +28,6 @@ def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backoff, "MIN_BACKOFF", 0.002)
     monkeypatch.setattr(backoff, "UNKNOWN_STEP_DELAY", 0)
     monkeypatch.setattr(worker, "POLL", 0.002)
-
-
-@pytest.fixture
-def client(cluster: InspectedCluster) -> Iterator[Client]:
-    with cluster.client() as opened:
-        yield opened
 
 
 def test_failures_are_retried_and_refusals_undone(driver: Driver) -> None:

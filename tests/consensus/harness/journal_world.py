@@ -314,3 +314,11 @@ def killed(run: Callable[[], None]) -> bool:
     except Killed:
         return True
     return False
+
+
+def new_world(*steps: Step, segment_bytes: int = 4096) -> World:
+    """Create a journal, and run `steps` on it."""
+    world = World(segment_bytes)
+    world.create()
+    world.run(steps)
+    return world

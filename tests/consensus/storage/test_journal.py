@@ -8,14 +8,7 @@ from pysyncobj.journal import Journal as LibraryJournal
 from raftcoord.consensus.storage import records
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.records import Kind, SnapshotMarker
-from tests.consensus.harness.journal_world import FOLDER, NothingKept, World
-
-
-def new_world(*steps: tuple, segment_bytes: int = 4096) -> World:
-    world = World(segment_bytes)
-    world.create()
-    world.run(steps)
-    return world
+from tests.consensus.harness.journal_world import FOLDER, NothingKept, World, new_world
 
 
 def test_it_is_a_list_of_entries() -> None:

@@ -11,18 +11,19 @@ from raftcoord.consensus.storage import records, segments
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.records import Kind, SnapshotMarker
 from raftcoord.errors import ConfigInvalid, DataDamaged, DataMissing, UnknownFormat
-from tests.consensus.harness.journal_world import CLUSTER, FOLDER, NODE, NothingKept, World, killed
+from tests.consensus.harness.journal_world import (
+    CLUSTER,
+    FOLDER,
+    NODE,
+    NothingKept,
+    World,
+    killed,
+    new_world,
+)
 
 
 def file(number: int) -> str:
     return f"{FOLDER}/{segments.name(number)}"
-
-
-def new_world(*steps: tuple, segment_bytes: int = 4096) -> World:
-    world = World(segment_bytes)
-    world.create()
-    world.run(steps)
-    return world
 
 
 def refused(world: World) -> DataDamaged:

@@ -4,8 +4,8 @@
 they can be read without building the site.
 
 - `errors`, `routes`, `cli`: one page each.
-- `python`: the pages that `python_outline.md` lists, with the help of `definitions` and
-  `signatures`.
+- `python`: the pages that `python_outline.md` lists, with the help of `definitions`,
+  `signatures` and `differences`.
 - `markdown`: what all pages share.
 """
 

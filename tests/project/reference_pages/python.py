@@ -1,7 +1,8 @@
 """The Python reference: `python_outline.md`, filled with signatures and docstrings.
 
 The docstrings are written for `help()` and for editors. Here their sections become lists and code
-blocks, and the names in them become links.
+blocks, and the names in them become links. A class of the asyncio client links to its blocking
+version, and shows only its signatures and the `differences`.
 """
 
 import ast
@@ -23,6 +24,7 @@ from tests.project.reference_pages.definitions import (
     lineage,
     source_file,
 )
+from tests.project.reference_pages.differences import differences
 from tests.project.reference_pages.markdown import anchor, code_block, escape
 from tests.project.reference_pages.signatures import Printer
 
@@ -63,6 +65,11 @@ class Entry:
     def heading(self) -> str:
         """The word `class` keeps the anchors of `Step` and `step` apart."""
         return f"class `{self.name}`" if self.definition.is_class else f"`{self.name}`"
+
+    @property
+    def blocking(self) -> "Entry | None":
+        """The blocking version, if this is a class of the asyncio client."""
+        return _entries()[self.name.removeprefix("Async")] if self.page == "asyncio.md" else None
 
 
 def page(name: str) -> Iterator[str]:
@@ -137,13 +144,30 @@ def _alias(name: str, member: Definition) -> str | None:
 
 
 def _class(entry: Entry) -> Iterator[str]:
-    cls, members = entry.definition, _members(entry.name)
-    ancestors = [each for each, _ in lineage(cls)]
-    constructor, _ = members.get("__init__", (None, None))
+    cls = entry.definition
+    constructor, _ = _members(entry.name).get("__init__", (None, None))
     # A constructor that only the library calls has no documented arguments.
     if constructor and "Args:" in cls.docstring:
         signature = _printer(constructor, {}).call(cls.name, constructor.node.args)
         yield code_block("python", signature)
+    if blocking := entry.blocking:
+        yield _prose(entry, f"Like `{blocking.name}`.\n")
+        yield from differences(_class_description(entry), _class_description(blocking))
+    else:
+        yield from _class_description(entry)
+    keys = _with_heading(entry.name)
+    if len(keys) > 3:
+        links = [f"[`{key}`]({anchor(entry.name + key)})" for key in sorted(keys)]
+        yield "**Members:** " + ",\n".join(links) + "\n"
+    for key in keys:
+        yield f"#### `{entry.name}.{key}`\n"
+        yield from _member(entry, key)
+
+
+def _class_description(entry: Entry) -> Iterator[str]:
+    """Yield the docstring of a class, its bases, and the syntax that it supports."""
+    cls, members = entry.definition, _members(entry.name)
+    ancestors = [each for each, _ in lineage(cls)]
     types = {
         key: _printer(member, variables).annotation(member.node.annotation)
         for key, (member, variables) in members.items()
@@ -157,17 +181,22 @@ def _class(entry: Entry) -> Iterator[str]:
         yield _prose(entry, f"**Inherits from:** `{'`, `'.join(bases)}`\n")
     if syntax := [text for method, text in _SYNTAX.items() if method in members]:
         yield f"**Supports:** `{'`, `'.join(syntax)}`\n"
-    keys = _with_heading(entry.name)
-    if len(keys) > 3:
-        links = [f"[`{key}`]({anchor(entry.name + key)})" for key in sorted(keys)]
-        yield "**Members:** " + ",\n".join(links) + "\n"
-    for key in keys:
-        yield f"#### `{entry.name}.{key}`\n"
-        member, variables = members[key]
-        if other := _alias(entry.name, member):
-            yield _prose(entry, f"Alias of `{entry.name}.{other}`.\n")
-        else:
-            yield from _describe(entry, member, variables)
+
+
+def _member(entry: Entry, key: str) -> Iterator[str]:
+    """Yield the blocks below the heading of a member."""
+    member, variables = _members(entry.name)[key]
+    if other := _alias(entry.name, member):
+        yield _prose(entry, f"Alias of `{entry.name}.{other}`.\n")
+        return
+    signature, *description = _describe(entry, member, variables)
+    yield signature
+    blocking = entry.blocking
+    if blocking and key in _with_heading(blocking.name):
+        yield _prose(entry, f"Like `{blocking.name}.{key}`.\n")
+        yield from differences(description, _member(blocking, key))
+    else:
+        yield from description
 
 
 def _bases(cls: Definition) -> Iterator[str]:
@@ -228,8 +257,7 @@ def _docstring(entry: Entry, text: str, types: Mapping[str, str]) -> Iterator[st
 
 def _section(entry: Entry, title: str, body: str, types: Mapping[str, str]) -> Iterator[str]:
     if title == "Example":
-        yield "**Example**\n"
-        yield code_block("python", _spaced(body))
+        yield "**Example**\n\n" + code_block("python", _spaced(body))
         return
     if title == "Returns":
         yield f"**Returns:** {_prose(entry, body)}\n"
@@ -244,8 +272,7 @@ def _section(entry: Entry, title: str, body: str, types: Mapping[str, str]) -> I
             label += f" (`{types[names]}`)" if names in types else ""
         items.setdefault(names, _prose(entry, f"- {label}: {meaning}\n"))
     if items:
-        yield f"**{'Arguments' if title == 'Args' else title}**\n"
-        yield "".join(items.values())
+        yield f"**{'Arguments' if title == 'Args' else title}**\n\n" + "".join(items.values())
 
 
 def _spaced(example: str) -> str:
