@@ -19,6 +19,18 @@ from tests.project.reader import examples
 pytestmark = pytest.mark.slow
 POLLER = examples("docs/guides/pollers.md")[0]
 TENANTS, EVENTS = 20, 10
+REPORT = """
+from contextlib import contextmanager
+
+@contextmanager
+def report(tenant):
+    try:
+        yield
+    except Exception:
+        print(f"the round of tenant {tenant} has raised", flush=True)
+        raise
+"""
+"""The worker's own log names only the first key that fails with each kind of error."""
 
 
 class Feed(BaseHTTPRequestHandler):
@@ -57,7 +69,8 @@ def test_each_event_is_stored_once(database, feed, tmp_path, raftcoord_cluster):
 
     packages.load("psycopg_pool")
     (tmp_path / "site").symlink_to(packages.folder())
-    (tmp_path / "poller.py").write_text(POLLER.replace("pause=2", "pause=0.1, timeout=3"))
+    options = "pause=0.1, timeout=3, around=report"
+    (tmp_path / "poller.py").write_text(REPORT + POLLER.replace("pause=2", options))
     database.do(
         f"create table tenants as select generate_series(0, {TENANTS - 1}) as id",
         "create table events (tenant int, id int, text text)",
@@ -72,6 +85,6 @@ def test_each_event_is_stored_once(database, feed, tmp_path, raftcoord_cluster):
         second = start("poller:pollers", **variables)
         wait_for(lambda: stored().keys() == expected.keys(), "all events")
         first.process.send_signal(signal.SIGCONT)
-        wait_for(lambda: "key 1 of poller tenants failed" in first.log(), "the late round")
+        wait_for(lambda: "the round of tenant 1 has raised" in first.log(), "the late round")
         wait_for(lambda: "503 Server Error" in second.log(), "the failing tenant")
     assert stored() == expected
