@@ -74,7 +74,8 @@ def _with_keys(command: _Command) -> _Command:
     is_flag=True,
     help="Report what would stop this node from starting, and exit with the status that it would"
     " have. Changes nothing, and works beside the running node. Run it as the node's user. It does"
-    " not verify the stored data. Warnings start with `!`, and exit 0.",
+    " not verify the stored data, and it takes a port in use for the running node's. Warnings start"
+    " with `!`, and exit 0.",
 )
 @_with_keys
 def serve(

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftcoord.consensus.bootstrap import founding, startup
 from raftcoord.consensus.environment import RealEnvironment
@@ -31,6 +31,10 @@ from raftcoord.server.operations.certificates.loading import (
 )
 from raftcoord.server.operations.telemetry.traces import open_traces
 from raftcoord.server.process import exit_code_of, node_settings
+
+UNIT: Final = Path("/etc/systemd/system/raftcoord.service")
+UNIT_FOLDERS: Final = ("/var/lib/raftcoord", "/var/log/raftcoord")
+"""The only folders that a node may write under the supplied unit."""
 
 
 class Fault(NamedTuple):
@@ -63,6 +67,7 @@ def check(config: Config, start: Start) -> Findings:
         lambda: _check_packages(config),
         lambda: _check_audit_file(config),
         lambda: _check_data(settings),
+        lambda: _check_unit(config),
         lambda: _check_addresses(config),
     ]
     for one in checks:
@@ -185,6 +190,21 @@ def _require_writable(path: Path) -> None:
         is_read_only = os.statvfs(path).f_flag & os.ST_RDONLY  # raises if the path is missing
         number = errno.EROFS if is_read_only else errno.EACCES
         raise OSError(number, os.strerror(number), str(path))
+
+
+def _check_unit(config: Config) -> Iterator[str]:
+    """Warn of what only the service cannot write. This process lacks the unit's mounts."""
+    if not UNIT.exists():
+        return
+    written = {"node.data": config.data}
+    if config.audit is not None and config.audit.file not in STREAMS:
+        written["audit.file"] = config.audit.file
+    for key, path in written.items():
+        if not any(Path(path).absolute().is_relative_to(folder) for folder in UNIT_FOLDERS):
+            yield (
+                f"{key} ({path}) is outside {' and '.join(UNIT_FOLDERS)}: the node cannot write it"
+                " as a service, unless the unit has its folder in ReadWritePaths"
+            )
 
 
 def _check_addresses(config: Config) -> Iterator[str]:

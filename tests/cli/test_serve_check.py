@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftcoord.local.data.layout import free_port
+from raftcoord.server import preflight
 from tests.certificates import CertificateFolder
 from tests.cli.helpers import CONFIG, run
 from tests.cluster.own_nodes import NodeProcess
@@ -89,3 +90,15 @@ def test_the_check_works_beside_the_running_node(tmp_path, port):
     before = files()
     check()
     assert files() == before
+
+
+def test_a_path_that_the_installed_unit_makes_read_only_gets_a_warning(tmp_path, monkeypatch):
+    monkeypatch.setattr(preflight, "UNIT", tmp_path / "raftcoord.service")
+    monkeypatch.setattr(preflight, "UNIT_FOLDERS", [str(tmp_path / "own")])
+    (tmp_path / "own").mkdir()
+    options = ("--init", "--data", "own", "--audit-file")
+    assert "!" not in check(*options, "audit.log")
+    preflight.UNIT.touch()
+    assert "! audit.file" in check(*options, "audit.log")
+    assert "!" not in check(*options, "own/audit.log")
+    assert "! node.data" in check("--init")

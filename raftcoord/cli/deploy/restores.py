@@ -64,6 +64,7 @@ class Restore:
         return texts.shipped(
             "restore.sh",
             name=name,
+            predecessors=" ".join((*self.lineage, *self.after)),
             nodes=texts.urls(members),
             checksum=self.checksum,
             after=" ".join(f"--after {one}" for one in self.after),

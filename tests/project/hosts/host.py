@@ -25,8 +25,10 @@ _PROGRAMS = {
     "systemctl": f'{_LIBRARIES} exec {_PYTHON} -IS /run/bin/systemctl.py "$@"',
     "python3": f"""\
 [ "$1 $2" = "-m venv" ] || {_LIBRARIES} exec {_PYTHON} -I "$@"
-for venv; do :; done
+[ $# = 3 ]
+venv=$3
 mkdir -p "$venv/bin" "$venv/lib"
+touch "$venv/pyvenv.cfg"
 cp /run/bin/venv-pip "$venv/bin/pip"
 """,
     # A test's wheel holds the name of a build.

@@ -25,6 +25,11 @@ def repeated_installation(site: Site) -> None:
     assert (n1.node, (n1.root / "etc/raftcoord/node.toml").read_text()) == before
     assert not (n1.root / "etc/raftcoord/n2.key").exists()
     assert not list(site.folder.glob("10.*/**/ca.key"))
+    other_secret = "cp -r n1 other; echo 0123456789abcdef > other/etc/secret; sh other/install.sh"
+    assert "secret is not the one in this folder" in n1.run(other_secret, fails=True)
+    hang_up = '[ "$1" = start ] && kill -HUP $PPID || exec /run/bin/systemctl "$@"'
+    (n1.home / "systemctl").write_text(f"#!/bin/sh\n{hang_up}\n")
+    n1.run("chmod +x systemctl; PATH=/root:$PATH sh n1/install.sh", fails=True)  # leaves no --auto
 
     # Only n1 and n3 have this write. If n3 voted without its data, it would elect n2.
     site["n2"].run("systemctl stop raftcoord")
@@ -36,6 +41,9 @@ def repeated_installation(site: Site) -> None:
     n3 = site["n3"]
     site.workstation.run(f"scp -r orders/hosts/n3 {WHEEL} root@10.0.0.3:")
     assert "pass the file of raftcoord's wheel" in n3.run("sh n3/install.sh", fails=True)
+    occupied = f"mkdir /opt/raftcoord; touch /opt/raftcoord/orders.snap; sh n3/install.sh {WHEEL}"
+    assert "move them away" in n3.run(occupied, fails=True)
+    n3.run("rm /opt/raftcoord/orders.snap")
     # A hardened host has a strict umask, and a new volume belongs to root.
     n3.run(f"umask 077; mkdir -p /var/lib/raftcoord/lost+found; sh n3/install.sh {WHEEL}")
     wait_for(lambda: "listening at" in n3.journal, "the start of n3", 60)
@@ -76,7 +84,10 @@ def repeated_restore(site: Site) -> None:
     site.workstation.run(f"scp {WHEEL} root@10.0.0.2:")
     assert "without a leader" in n2.run(f"sh n2/restore.sh orders.snap {WHEEL}", fails=True)
     n1.run("systemctl stop raftcoord")
-    n2.run(f"sh n2/restore.sh orders.snap {WHEEL}; systemctl start raftcoord")
+    # This is also what a member finds that has lost its host while the new cluster is down.
+    assert "run install.sh instead" in n2.run("sh n2/restore.sh orders.snap", fails=True)
+    assert not list(n2.root.glob("var/lib/raftcoord/*"))
+    n2.run("NEVER_STARTED=orders-2 sh n2/restore.sh orders.snap; systemctl start raftcoord")
     n1.run("systemctl start raftcoord")
     site.workstation.run(". orders-2/operator.sh")
     with site.client() as client:
@@ -85,11 +96,12 @@ def repeated_restore(site: Site) -> None:
     assert "joins it instead" in n3.run("sh n3/restore.sh orders.snap")
     site.settle()
     expect_state(site, {"before-backup", "after-restore"}, old.token)
-    assert [len(list(it.root.glob("var/lib/raftcoord.*/journal"))) for it in (n1, n2, n3)] == [
-        1,
-        0,
-        1,
-    ]
+    kept = [len(list(host.root.glob("var/lib/raftcoord.*/journal"))) for host in (n1, n2, n3)]
+    assert kept == [1, 0, 1]
+
+    n1.configure('[cluster]\nname = "orders-3"')  # as after a later recovery
+    assert "an earlier restore" in n1.run("sh n1/restore.sh orders.snap", fails=True)
+    assert n1.node is not None
 
 
 def upgrade_from_0_7_0(site: Site) -> None:
@@ -132,6 +144,8 @@ def upgrade_from_0_7_0(site: Site) -> None:
     site.follow(RUNBOOKS, "Restore a backup")
     assert versions(site) == ["0.7.0"] * 3
     expect_state(site, {"before-upgrade"}, old.token)
+    site["n3"].run("systemctl stop raftcoord; rm -r /var/lib/raftcoord; sh n3/install.sh")
+    site.settle()
 
 
 def expect_check_to_stop_upgrade(site: Site, code: str) -> None:

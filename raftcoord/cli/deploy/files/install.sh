@@ -9,7 +9,7 @@ set -eu
 umask 022
 
 # With --auto and --join, a node that has no data copies the cluster's state before it votes.
-# --auto also creates the cluster, but only if all members respond and none has data.
+# --auto also creates the cluster, but only if all members in node.toml respond and none has data.
 start=@START@
 
 here=$(dirname "$0")
@@ -34,7 +34,10 @@ if [ ! -x /opt/raftcoord/bin/raftcoord ]; then
     [ -f "${1:-}" ] || fail "pass the file of raftcoord's wheel, such as raftcoord-VERSION-py3-none-any.whl"
     "${PYTHON:-python3}" -c 'import sys; sys.exit(sys.version_info < (3, 11))' ||
         fail "raftcoord needs Python 3.11 or newer: name it in the variable PYTHON"
-    "${PYTHON:-python3}" -m venv --clear /opt/raftcoord
+    # An upgrade moves this folder away, with all that it contains.
+    [ -e /opt/raftcoord/pyvenv.cfg ] || [ -z "$(ls -A /opt/raftcoord 2> /dev/null)" ] ||
+        fail "/opt/raftcoord has other files than raftcoord's virtual environment: move them away"
+    "${PYTHON:-python3}" -m venv /opt/raftcoord
     /opt/raftcoord/bin/pip install "$(realpath "$1")[${EXTRAS:-server,fast}]"
 elif [ $# -gt 0 ]; then
     echo "Keeping the installed $(/opt/raftcoord/bin/raftcoord --version); to change it, see Upgrades."
@@ -69,8 +72,11 @@ systemctl enable raftcoord
 add "$here/etc/node.toml" /etc/raftcoord/node.toml 640
 
 cd /
-runuser -u raftcoord -- env -i /opt/raftcoord/bin/raftcoord serve --check $start --config /etc/raftcoord/node.toml
+case $(/opt/raftcoord/bin/raftcoord serve --help) in # versions before 0.8.0 cannot check
+*--check*) runuser -u raftcoord -- env -i /opt/raftcoord/bin/raftcoord serve --check $start --config /etc/raftcoord/node.toml ;;
+esac
 # The flag is for this start only. A later start without data must fail, as when a volume is missing.
 trap 'systemctl unset-environment RAFTCOORD_START' EXIT
+trap 'exit 1' HUP INT TERM
 systemctl set-environment RAFTCOORD_START=$start
 systemctl start raftcoord

@@ -5,10 +5,12 @@
 #     sh restore.sh BACKUP [WHEEL]
 #
 # A new host needs the wheel, as for install.sh. If this script fails, run it again.
+# Once the new cluster has started, a host that loses its data needs install.sh instead.
 set -eu
 umask 022
 
 name=@NAME@
+predecessors=@PREDECESSORS@
 nodes=@NODES@
 checksum=@CHECKSUM@
 after=@AFTER@
@@ -26,9 +28,15 @@ shift
 [ "$(sha256sum < "$backup")" = "$checksum  -" ] || fail "$backup is not the backup for $name"
 
 # A member that has voted must never return to the backup's state: it would forget its votes and writes.
-if [ -e $config ] && sections 1 $config | grep '^[[:space:]]*name' | grep -qF -e "\"$name\"" -e "'$name'"; then
-    fail "this host already belongs to $name, so nothing was changed. If it has lost its data, move
-/var/lib/raftcoord away, and run install.sh. To restore again, prepare folders with a new name."
+if [ -e $config ]; then
+    present=$(sections 1 $config | sed -n "s/^[[:space:]]*name[[:space:]]*=[[:space:]]*[\"']\([^\"']*\).*/\1/p")
+    [ "$present" != "$name" ] || fail "this host already belongs to $name, so nothing was changed. If it has lost
+its data, move /var/lib/raftcoord away, and run install.sh. To restore again, prepare folders with a new name."
+    case " $predecessors " in
+    *" $present "*) ;;
+    *) fail "this host belongs to $present, which $name does not replace, so nothing was changed.
+This folder may be from an earlier restore." ;;
+    esac
 fi
 FOR_RESTORE=yes sh "$here/install.sh" "$@"
 cd /
@@ -37,6 +45,10 @@ case $running in
 *'"leader": null'*) fail "a node of $name runs without a leader, so nothing was changed. If $name has never had
 one, stop its nodes, and run this again. Otherwise see the runbook \"Recover from a lost majority\"." ;;
 esac
+# A new host has no record of whether its node has already voted in the new cluster.
+[ -e $config ] || [ -n "$running" ] || [ "${NEVER_STARTED:-}" = "$name" ] ||
+    fail "this host is new, and no node of $name responds, so nothing was restored. If $name has ever
+started, run install.sh instead, or $name can lose writes. If not, repeat this command after NEVER_STARTED=$name."
 
 # The host keeps all its settings but those of [cluster].
 [ -e $config ] && settings=$config || settings=$here/etc/node.toml
