@@ -214,7 +214,15 @@ def _check_addresses(config: Config) -> Iterator[str]:
         except (OSError, UnicodeError) as error:
             yield f"the address of {name}, {peer}, cannot be resolved: {error}"
             continue
-        if name == config.id and not any(_is_local(str(one[4][0])) for one in found):
+        if name != config.id:
+            continue
+        addresses = [str(one[4][0]) for one in found]
+        if config.peers.host == "0.0.0.0" and all(":" in address for address in addresses):
+            yield (
+                f"the address of {name}, {peer}, is IPv6, but the node listens only on IPv4: set"
+                ' peers.host and http.host to "::"'
+            )
+        if not any(map(_is_local, addresses)):
             yield (
                 f"the address of {name}, {peer}, is not this host's: unless it is forwarded here,"
                 " this configuration is for another host"

@@ -214,3 +214,8 @@ def test_a_backup_can_begin_a_cluster_on_other_hosts_with_the_same_keys():
     assert config("n1", "drill").peers.secret == config("n1").peers.secret
     assert "https://10.0.1.3:8080" in Path("drill/hosts/n1/restore.sh").read_text()
     assert "\nstart=--join\n" in Path("drill/hosts/n1/install.sh").read_text()
+
+
+def test_a_missing_parent_folder_is_named():
+    output = run("deploy", "init", "orders", *HOSTS, "--folder", "my sites/orders", code=64)
+    assert "the folder my sites does not exist" in output

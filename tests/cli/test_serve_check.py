@@ -76,6 +76,12 @@ def test_another_hosts_configuration_gets_a_warning():
     )
 
 
+def test_an_ipv6_address_gets_a_warning_if_the_node_listens_on_ipv4():
+    Path("n1.toml").write_text(Path("n1.toml").read_text().replace("127.0.0.1:", "[::1]:"))
+    options = ("--init", "--allow-plaintext", "--peers-host")
+    assert "listens only on IPv4" in check(*options, "0.0.0.0")
+
+
 @pytest.mark.slow
 def test_the_check_works_beside_the_running_node(tmp_path, port):
     node = NodeProcess(tmp_path, "--config", "n1.toml", "--init")

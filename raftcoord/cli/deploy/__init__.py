@@ -134,6 +134,8 @@ def init(name: str, members: Words, folder: Path | None, shared: Words, **option
     if options["since"] and options["backup"] is None:
         raise refusal("--after needs --backup")
     require_absent(folder)
+    if not folder.parent.is_dir():
+        raise refusal(f"the folder {folder.parent} does not exist")
     known = {} if options["no_lookup"] else look_up(hosts)
     restore = options["backup"] and Restore.read(options["backup"], name, options["since"])
 
@@ -167,7 +169,8 @@ def add(folder: Path, member: str, days: int, no_lookup: bool) -> None:
     """Prepare a further node for the cluster in FOLDER.
 
     Its install.sh lets it join the running cluster. To renew a node's certificate or to change its
-    address, delete its folder under hosts/, and add it again with the same ID.
+    address, delete its folder under hosts/, and add it again with the same ID. install.sh replaces
+    no file, so copy a renewed certificate and its key to /etc/raftcoord yourself.
     """
     configs = read_hosts(folder)
     model = next(iter(configs.values()))

@@ -12,6 +12,7 @@ from raftcoord import inputs
 from raftcoord.cli.certs import BACKDATE, LOCAL_HOSTS
 from raftcoord.cli.deploy import texts
 from raftcoord.cli.deploy.folder import Files, read_files, within
+from raftcoord.network import split_address
 
 if TYPE_CHECKING:
     from raftcoord.cli.authority import Authority
@@ -33,7 +34,7 @@ class Cluster:
     restore: Restore | None = None
     first_token: int | None = None
 
-    def host_files(self, settings: str, others: Mapping[str, bytes]) -> Files:
+    def host_files(self, node: str, settings: str, others: Mapping[str, bytes]) -> Files:
         """Return a host's folder.
 
         Args:
@@ -41,8 +42,10 @@ class Cluster:
             others: the files that it names.
         """
         config = settings + texts.cluster_sections(self.name, self.members, self.first_token)
+        start = "--auto" if self.is_new else "--join"
+        host, _ = split_address(self.members[node][0])
         scripts = {
-            "install.sh": texts.shipped("install.sh", start="--auto" if self.is_new else "--join"),
+            "install.sh": texts.shipped("install.sh", start=start, host=host),
             "raftcoord.service": texts.shipped("raftcoord.service"),
         }
         if self.restore is not None:
@@ -65,7 +68,7 @@ class Cluster:
         for node in self.members:
             others = read_files(former / "hosts" / node / "etc")
             settings = texts.without_cluster(inputs.decode(others["node.toml"]))
-            files |= within(f"hosts/{node}", self.host_files(settings, others))
+            files |= within(f"hosts/{node}", self.host_files(node, settings, others))
         return {"admin.credential": b""} | files
 
 
@@ -112,7 +115,7 @@ class NewNodes:
             f"{node}.pem": certificate,
             f"{node}.key": key,
         }
-        return cluster.host_files(settings, others)
+        return cluster.host_files(node, settings, others)
 
 
 def _encoded(files: Mapping[str, str]) -> Files:

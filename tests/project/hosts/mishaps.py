@@ -31,6 +31,12 @@ def repeated_installation(site: Site) -> None:
     (n1.home / "systemctl").write_text(f"#!/bin/sh\n{hang_up}\n")
     n1.run("chmod +x systemctl; PATH=/root:$PATH sh n1/install.sh", fails=True)  # leaves no --auto
 
+    stray = site["n4"]
+    site.workstation.run(f"scp -r orders/hosts/n1 {WHEEL} root@10.0.0.4:")
+    assert "is for 10.0.0.1" in stray.run(f"sh n1/install.sh {WHEEL}", fails=True)
+    assert not (stray.root / "etc/raftcoord").exists()
+    assert "pass the file" in stray.run("FORWARDED=10.0.0.1 sh n1/install.sh", fails=True)
+
     # Only n1 and n3 have this write. If n3 voted without its data, it would elect n2.
     site["n2"].run("systemctl stop raftcoord")
     with site.client() as client:
@@ -76,6 +82,11 @@ def repeated_restore(site: Site) -> None:
     assert "is not the backup" in n1.run("echo > other; sh n1/restore.sh other", fails=True)
     assert "is not orders-2" in n1.run("sh n1/install.sh", fails=True)
     assert n1.node is not None
+    site.workstation.run("scp -r orders-2/hosts/n2 orders.snap root@10.0.0.4:")
+    assert "is for 10.0.0.2" in site["n4"].run("sh n2/restore.sh orders.snap", fails=True)
+    unreadable = "chmod 600 /etc/raftcoord/n1.key; sh n1/restore.sh orders.snap"
+    assert "n1.key): cannot be read" in n1.run(unreadable, fails=True)
+    n1.run("chmod 640 /etc/raftcoord/n1.key")
     assert "orders as of revision" in n1.run("sh n1/restore.sh orders.snap")
     assert "already belongs to orders-2" in n1.run("sh n1/restore.sh orders.snap", fails=True)
 
@@ -97,7 +108,7 @@ def repeated_restore(site: Site) -> None:
     site.settle()
     expect_state(site, {"before-backup", "after-restore"}, old.token)
     kept = [len(list(host.root.glob("var/lib/raftcoord.*/journal"))) for host in (n1, n2, n3)]
-    assert kept == [1, 0, 1]
+    assert kept == [2, 0, 1]  # n1 has restored twice
 
     n1.configure('[cluster]\nname = "orders-3"')  # as after a later recovery
     assert "an earlier restore" in n1.run("sh n1/restore.sh orders.snap", fails=True)

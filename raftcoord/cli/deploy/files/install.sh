@@ -11,6 +11,7 @@ umask 022
 # With --auto and --join, a node that has no data copies the cluster's state before it votes.
 # --auto also creates the cluster, but only if all members in node.toml respond and none has data.
 start=@START@
+host=@HOST@
 
 here=$(dirname "$0")
 fail() { echo "install.sh: $*" >&2; exit 1; }
@@ -21,6 +22,17 @@ require_same() {
     [ "$(setting "$1" /etc/raftcoord/node.toml)" = "$ours" ] ||
         fail "the $1 in /etc/raftcoord/node.toml is not $ours. $start_over"
 }
+has_address() {
+    "${PYTHON:-python3}" - "$1" <<'END'
+import contextlib, socket, sys
+with contextlib.suppress(OSError):
+    for family, _, _, _, address in socket.getaddrinfo(sys.argv[1], 0):
+        with contextlib.suppress(OSError):
+            socket.socket(family).bind(address)
+            sys.exit(0)
+sys.exit(1)
+END
+}
 start_over="Check that this folder is for this host. To replace the host's node, stop it, and move
 /etc/raftcoord and /var/lib/raftcoord away."
 
@@ -29,6 +41,10 @@ require_same id
 [ -n "${FOR_RESTORE:-}" ] || require_same name
 [ ! -e /etc/raftcoord/secret ] || cmp -s "$here/etc/secret" /etc/raftcoord/secret ||
     fail "/etc/raftcoord/secret is not the one in this folder. $start_over"
+# Two hosts with one node's id would both vote in its name.
+[ -e /etc/raftcoord/node.toml ] || [ "${FORWARDED:-}" = "$host" ] || has_address "$host" ||
+    fail "this folder is for $host, which is not an address of this host. If that address is
+forwarded to this host, as by NAT, repeat this command after FORWARDED=$host."
 
 if [ ! -x /opt/raftcoord/bin/raftcoord ]; then
     [ -f "${1:-}" ] || fail "pass the file of raftcoord's wheel, such as raftcoord-VERSION-py3-none-any.whl"
@@ -56,7 +72,7 @@ add() {
         install -g raftcoord -m "$3" "$1" "$2.part"
         mv "$2.part" "$2"
     elif ! cmp -s "$1" "$2"; then
-        echo "Keeping $2, which differs from $1."
+        echo "Keeping $2, which differs from $1. To replace it, delete it and run this again."
     fi
 }
 add "$here/raftcoord.service" /etc/systemd/system/raftcoord.service 644

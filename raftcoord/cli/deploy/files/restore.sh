@@ -71,5 +71,8 @@ if [ -n "$running" ]; then
 fi
 # shellcheck disable=SC2086 # `after` has several words, or none
 as_node snapshot restore - --config $config.new $after < "$backup"
+case $(as_node serve --help) in # versions before 0.8.0 cannot check
+*--check*) as_node serve --check --config $config.new ;;
+esac
 mv $config.new $config
 sync $config /etc/raftcoord
