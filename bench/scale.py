@@ -34,7 +34,7 @@ if __name__ == "__main__":
 from bench.report import results as files
 from bench.report.pages import markdown, put
 from bench.report.results import OURS, Results
-from bench.report.tables import Grid
+from bench.report.tables import Grid, number
 from bench.report.terminal import console, table
 from bench.stats import percentile
 from raftcoord.hashring import HashRing, Table
@@ -240,7 +240,7 @@ def grid(found: Costs) -> Grid:
     rows = []
     for nodes, groups, across in sizes:
         summary = Model(nodes, groups, across, found).run()
-        rate = f"{float(f'{summary.rate:.2g}'):,.0f}"
+        rate = number(summary.rate)
         times = (f"{summary.p50 * 1000:.0f}", f"{summary.p99 * 1000:.0f}")
         rows.append([f"{nodes:,}", f"{groups:,}", f"{across:.0%}", rate, *times])
     return Grid(["nodes", "groups", "across two groups", "requests/s", "p50 ms", "p99 ms"], rows)

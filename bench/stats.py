@@ -36,8 +36,8 @@ def spread(values: Sequence[float]) -> float:
 
 
 def rounded(value: float) -> float:
-    """Round a value as the reports show it: to three significant digits, or to a whole number."""
-    return float(round(value)) if value >= 100 else float(f"{value:.3g}")
+    """Round a value as the reports show it: to two significant digits."""
+    return float(f"{value:.2g}")
 
 
 @dataclass(frozen=True)
@@ -45,7 +45,7 @@ class Ratio:
     """The quotient of two medians, and the range of the quotients in the single rounds.
 
     Attributes:
-        value: the quotient of the rounded medians, so that a reader can check it.
+        value: the quotient of the exact medians. That of the rounded ones can be a tenth off.
         low, high: the ends of the range, which always includes `value`.
         pairs: number of rounds in which both sides were measured.
     """
@@ -68,6 +68,6 @@ def ratio_of_medians(
     quotients = [mine / other for mine, other in pairs if other > 0]
     if not quotients or theirs <= 0:
         return None
-    value = rounded(ours) / rounded(theirs)
-    # Rounding, or a round that only one side has, can move the value out of the pairs' range.
+    value = ours / theirs
+    # A round that only one side has can move the value out of the pairs' range.
     return Ratio(value, min(value, *quotients), max(value, *quotients), len(quotients))

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from bench.report.results import Figure, Results
 from bench.report.tables import number
-from bench.stats import median, rounded
+from bench.stats import median
 
 
 class Change(NamedTuple):
@@ -39,7 +39,7 @@ def changes(old: Results, new: Results) -> Iterator[Change]:
 def _change(
     figure: Figure, then: list[float], now: list[float], unit: str, more_is_better: bool
 ) -> Change:
-    before, after = rounded(median(then)), rounded(median(now))
+    before, after = median(then), median(now)
     share = f"{after / before - 1:+.0%}" if before else "from nothing"
     # A single repetition has no range, so assume ±50 %.
     alone = min(len(then), len(now)) == 1

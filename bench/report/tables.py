@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
@@ -27,9 +28,12 @@ class Grid(NamedTuple):
 
 
 def number(value: float) -> str:
-    """Format a number with three significant digits, or as a whole number with separators."""
+    """Format a number with two significant digits, such as 0.034, 1.0 or 4,000."""
     shown = rounded(value)
-    return f"{shown:,.0f}" if shown >= 100 else f"{shown:#.3g}"
+    if not shown:
+        return "0"
+    decimals = max(0, 1 - math.floor(math.log10(abs(shown))))
+    return f"{shown:,.{decimals}f}"
 
 
 def cell(value: float | None) -> str:
@@ -98,7 +102,7 @@ def _row(figure: Figure, ours: Figure | None) -> list[str]:
         marked(figure),
         f"{figure.spread / 2:.0%}" if several else "",
         *map(cell, [*cells, figure.worst("longest_wait")]),
-        *("" if share is None else f"{share:.0%}" for share in shares),
+        *("" if share is None else f"{rounded(100 * share):.0f}%" for share in shares),
         str(len(figure.samples)),
         *(Comparison() if ours is None or figure is ours else compare(ours, figure)),
         cell(figure.typical("keepalive_p99")),
@@ -116,8 +120,8 @@ def machine(results: Results) -> Iterator[tuple[str, str]]:
     yield "systems", f"{versions}; data on one {here['file_system']}, all syncing"
     if "etcd" in results.versions:
         yield "etcd", "gRPC for rates of locks and keys, unless a case names JSON; otherwise JSON"
-    in_place = f"{floor.in_place:.3f} ms in place (p99 {floor.in_place_p99:.3f})"
-    appended = f"{floor.appended:.3f} ms appended (p99 {floor.appended_p99:.3f})"
+    in_place = f"{number(floor.in_place)} ms in place (p99 {number(floor.in_place_p99)})"
+    appended = f"{number(floor.appended)} ms appended (p99 {number(floor.appended_p99)})"
     yield "disk", f"fdatasync of 256 bytes: {in_place}, {appended}"
     idle = ", ".join(f"{name} {share:.1%}" for name, share in results.idle.items())
     yield "idle", f"{idle or 'none'} of one core without callers"

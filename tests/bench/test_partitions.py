@@ -51,4 +51,4 @@ def test_a_missed_goal_fails_the_run_and_the_page_gets_the_table(
     page.write_text("<!-- bench: partitions -->\n<!-- /bench -->\n", encoding="utf-8")
     status = main(["--partitions", "--report", str(page)])
     assert status == capsys.readouterr().out.count("MISSED") == (worse is not None)
-    assert "| uhashring | 100 |  | 2.00 |" in page.read_text(encoding="utf-8")
+    assert "| uhashring | 100 |  | 2.0 |" in page.read_text(encoding="utf-8")

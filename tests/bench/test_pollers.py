@@ -71,7 +71,7 @@ def test_a_missed_goal_fails_the_run_and_the_page_gets_the_tables(
     printed = capsys.readouterr().out
     assert status == printed.count("MISSED") == printed.count(f"MISSED  {missed}") == bool(missed)
     written = page.read_text(encoding="utf-8")
-    assert "| 2,000 | 0 s | 100 | 1.00 | 1.00 | 20 | 15 | 30 | 6 |" in written
+    assert "| 2,000 | 0 s | 100 | 1.0 | 1.0 | 20 | 15 | 30 | 6 |" in written
     assert "| 18 | 0.5 s | 500 |" in written
 
 

@@ -20,33 +20,55 @@ from cluster.environment import ROOT
 from tests.bench.samples import figure, results
 
 
+@pytest.mark.parametrize(
+    ("value", "shown"),
+    [
+        (0, "0"),
+        (0.0000123, "0.000012"),
+        (0.0339, "0.034"),
+        (0.996, "1.0"),
+        (1.16, "1.2"),
+        (9.96, "10"),
+        (467, "470"),
+        (4_012, "4,000"),
+        (451_775, "450,000"),
+    ],
+)
+def test_figures_have_two_significant_digits(value: float, shown: str) -> None:
+    assert number(value) == shown
+
+
+def test_rounding_of_the_medians_does_not_change_their_ratio() -> None:
+    assert compare(figure(OURS, 1_051), figure("etcd", 1_049)).ratio == "1.0"
+
+
 def test_a_row_shows_median_spread_rounds_and_ratio() -> None:
     shown = grid(results(figure(OURS, 300, 310, 290), figure("etcd", 100, 200, 100)), "locks")
     ours, theirs = (dict(zip(shown.heads, row, strict=True)) for row in shown.rows)
     assert (ours["cycles/s"], ours["±"], ours["rounds"], ours["ratio"]) == ("300", "3%", "3", "")
-    assert (theirs["cycles/s"], theirs["ratio"]) == ("100~", "3.00")
-    assert theirs["range"] == "1.55 to 3.00"
+    assert (theirs["cycles/s"], theirs["ratio"]) == ("100~", "3.0")
+    assert theirs["range"] == "1.6 to 3.0"
 
 
 def test_the_lower_median_gets_a_ratio_below_one() -> None:
     # The medians are 3,858 and 3,973; the median of the pairs' ratios is 1.17.
     ours, theirs = figure(OURS, 4_000, 3_716), figure("redis", 2_400, 5_546)
-    assert compare(ours, theirs) == ("0.971", "0.670 to 1.67", UNCLEAR)
+    assert compare(ours, theirs) == ("0.97", "0.67 to 1.7", UNCLEAR)
 
 
 @given(st.lists(st.tuples(st.floats(0.001, 1e6), st.floats(0.001, 1e6)), min_size=2, max_size=8))
 def test_medians_ratio_range_and_verdict_always_agree(rounds: list[tuple[float, float]]) -> None:
     ours, theirs = (figure("any", *values) for values in zip(*rounds, strict=True))
     found = compare(ours, theirs)
-    texts = (number(ours.value), number(theirs.value), found.ratio, *found.range.split(" to "))
-    mine, other, ratio, low, high = (float(text.replace(",", "")) for text in texts)
-    assert found.ratio == number(mine / other)
+    texts = (found.ratio, *found.range.split(" to "))
+    ratio, low, high = (float(text.replace(",", "")) for text in texts)
+    assert found.ratio == number(ours.value / theirs.value)
     assert low <= ratio <= high
     assert found.verdict == ("better" if low > 1 else "worse" if high < 1 else UNCLEAR)
 
 
 def test_one_round_shows_no_clear_difference() -> None:
-    assert compare(figure(OURS, 900), figure("etcd", 100)) == ("9.00", "", UNCLEAR)
+    assert compare(figure(OURS, 900), figure("etcd", 100)) == ("9.0", "", UNCLEAR)
 
 
 def test_less_is_better_where_seconds_are_measured() -> None:
@@ -54,13 +76,13 @@ def test_less_is_better_where_seconds_are_measured() -> None:
         structs.replace(figure(system, seconds, seconds), unit="s", more_is_better=False)
         for system, seconds in ((OURS, 0.1), ("etcd", 0.4))
     )
-    assert compare(ours, theirs) == ("0.250", "0.250 to 0.250", "better")
+    assert compare(ours, theirs) == ("0.25", "0.25 to 0.25", "better")
 
 
 def test_pairs_stay_in_their_rounds_if_one_side_misses_a_round() -> None:
     ours, theirs = figure(OURS, 200, 400, 800), figure("etcd")
     theirs.samples.extend([Sample(100, round=0), Sample(400, round=2)])
-    assert compare(ours, theirs) == ("1.60", "1.60 to 2.00", "better")
+    assert compare(ours, theirs) == ("1.6", "1.6 to 2.0", "better")
 
 
 def test_noise_and_errors_are_reported() -> None:
@@ -107,9 +129,9 @@ def test_a_manual_run_fills_the_performance_page(tmp_path: Path) -> None:
     assert "3 rounds" in text
     tables = [table for name, table in manual.TABLES.items() if f"bench: {name} " in text]
     beside = [table.other for table in tables for _ in table.rows]
-    unclear = text.count(f"| 310 | 200~ | 1.55 | 0.825 to 3.00: {UNCLEAR} |")
+    unclear = text.count(f"| 310 | 200~ | 1.6 | 0.82 to 3.0: {UNCLEAR} |")
     assert unclear == beside.count("redis")
-    assert text.count("| 310 | 100 | 3.10 | 3.00 to 3.10 |") == len(beside) - unclear
+    assert text.count("| 310 | 100 | 3.1 | 3.0 to 3.1 |") == len(beside) - unclear
 
 
 def first_row(run: Results, table: str) -> dict[str, str]:
@@ -128,7 +150,7 @@ def test_a_table_shows_processor_time_and_a_rejection_in_any_round() -> None:
         figure(system, 9, 9, 9, scenario="connections", case="leader, 63", cpu=cpu)
         for system, cpu in ((OURS, 200), ("etcd", 600))
     )
-    for refused, shown in (((0, 0, 0), "none"), ((0, 0.0001, 0), "0.0100%")):
+    for refused, shown in (((0, 0, 0), "none"), ((0, 0.0001, 0), "0.010%")):
         pairs = zip(ours.samples, refused, strict=True)
         ours.samples[:] = [structs.replace(one, refused=share) for one, share in pairs]
         row = first_row(results(ours, theirs), "etcd_connections")
@@ -145,7 +167,7 @@ def test_a_contended_lock_is_compared_by_handovers_and_the_longest_wait() -> Non
     ours.samples[:] = [Sample(200, handovers=200, longest_wait=wait) for wait in (300, 300, 400)]
     theirs.samples[:] = [Sample(500, handovers=100, longest_wait=900)] * 3
     row = first_row(results(ours, theirs), "redis_handovers")
-    assert (row[OURS], row["redis"], row["ratio"]) == ("200", "100", "2.00")
+    assert (row[OURS], row["redis"], row["ratio"]) == ("200", "100", "2.0")
     assert (row["raftcoord longest wait ms"], row["redis longest wait ms"]) == ("400", "900")
 
 
@@ -154,8 +176,8 @@ def test_the_readme_shows_rates_both_failovers_and_the_rounds(tmp_path: Path) ->
     page.write_text("kept\n<!-- bench: brief -->\nold\n<!-- /bench -->\n", encoding="ascii")
     run = manual_run()
     text = report(page, run)
-    assert text.count("| 310 | etcd: 100 | 3.10 |") == 3
-    assert f"one Python thread | 310 | Redis: 200 | 1.55 ({UNCLEAR}) |" in text
+    assert text.count("| 310 | etcd: 100 | 3.1 |") == 3
+    assert f"one Python thread | 310 | Redis: 200 | 1.6 ({UNCLEAR}) |" in text
     assert text.count("310 s") == text.count("100 s") == 2
     assert "3 rounds" in text
     assert text.startswith("kept\n")
@@ -186,6 +208,6 @@ def test_only_changes_beyond_the_spread_count(
     write(new, tmp_path / "new.json")
     assert main(["--compare", str(tmp_path / "old.json"), str(tmp_path / "new.json")]) == 0
     said = capsys.readouterr().out
-    assert "110 → 55.0 cycles/s, -50%" in said
+    assert "110 → 55 cycles/s, -50%" in said
     assert "500 → 900 CPU µs, +80%" in said
     assert "2 of 4" in said

@@ -55,15 +55,15 @@ def test_comparison_stops_if_python_would_import_other_code(
 def test_ratios_divide_the_medians_and_less_processor_time_is_better() -> None:
     found = results(figure("abc1234", 100, 200, 400, cpu=900), figure(OURS, 200, 600, 600, cpu=300))
     rate, cost = comparison(found, "abc1234").rows
-    assert rate[1:] == ["cycles/s", "200", "600", "3.00", "1.50 to 3.00", "better", "3 of 3"]
-    assert cost[1:] == ["CPU µs", "900", "300", "0.333", "0.333 to 0.333", "better", "3 of 3"]
+    assert rate[1:] == ["cycles/s", "200", "600", "3.0", "1.5 to 3.0", "better", "3 of 3"]
+    assert cost[1:] == ["CPU µs", "900", "300", "0.33", "0.33 to 0.33", "better", "3 of 3"]
 
 
 def test_pairs_during_other_work_are_left_out_if_there_are_quiet_ones() -> None:
     old, new = figure("abc1234", 100, 100, 100), figure(OURS, 900, 200, 300)
     new.samples[0] = structs.replace(new.samples[0], others=0.5)
     row, _ = comparison(results(old, new), "abc1234").rows
-    assert row[2:] == ["100", "250", "2.50", "2.00 to 3.00", "better", "2 of 3"]
+    assert row[2:] == ["100", "250", "2.5", "2.0 to 3.0", "better", "2 of 3"]
     old.samples[:] = [structs.replace(sample, others=0.5) for sample in old.samples]
     row, _ = comparison(results(old, new), "abc1234").rows
     assert row[2:] == ["100", "300", "3.00", "2.00 to 9.00", "better", "3 of 3"]

@@ -56,7 +56,7 @@ def test_a_growing_cost_fails_the_run_and_the_page_gets_the_table(
     page.write_text("<!-- bench: workers -->\n<!-- /bench -->\n", encoding="utf-8")
     status = main(["--workers", "--report", str(page)])
     assert status == capsys.readouterr().out.count("MISSED") == (growing is not None)
-    row = "| 10 due | DBOS | 50.0 | 2.00 (1.00 to 4.00) | 6.00 | 2.00 | 0.500 (0.500 to 0.500) |"
+    row = "| 10 due | DBOS | 50 | 2.0 (1.0 to 4.0) | 6.0 | 2.0 | 0.50 (0.50 to 0.50) |"
     assert row in page.read_text(encoding="utf-8")
 
 

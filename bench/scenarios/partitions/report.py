@@ -49,18 +49,14 @@ def collect(values: Iterable[Value]) -> Figures:
 
 def grid(figures: Figures) -> Grid:
     """Return one row for each quantity and ring, with the ratio of the partitions to that ring."""
-
-    def text(value: float) -> str:
-        return number(value) if value else "0"
-
     rows = []
     for (quantity, ring), figure in figures.items():
         is_ours = ring == PARTITIONS
         compared = Comparison() if is_ours else compare(figures[quantity, PARTITIONS], figure)
-        low, high = text(min(figure.values)), text(max(figure.values))
+        low, high = number(min(figure.values)), number(max(figure.values))
         rounds = f"{low} to {high}" if low != high else ""
         label = quantity if is_ours else ""
-        rows.append([label, ring, text(figure.value), rounds, compared.ratio, compared.range])
+        rows.append([label, ring, number(figure.value), rounds, compared.ratio, compared.range])
     return Grid(["quantity", "ring", "median", "rounds", "ratio", "range"], rows)
 
 
