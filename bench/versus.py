@@ -123,9 +123,9 @@ def comparison(results: Results, commit: str) -> Grid:
             sides = {figure.system: figure for figure in figures}
             if len(sides) == 2 and pairs(*figures):
                 old, new = _quiet(sides[commit], sides[OURS])
-                marks = "!" if old.errors or new.errors else ""
+                remark = " (errors)" if old.errors or new.errors else ""
                 used = f"{len(new.samples)} of {len(sides[OURS].samples)}"
-                name = f"{scenario}: {case}{marks}"
+                name = f"{scenario}: {case}{remark}"
                 rows.append([name, new.unit, *_cells(old, new), used])
                 before, after = _processor_time(old), _processor_time(new)
                 if any(before.values) and any(after.values):

@@ -42,8 +42,8 @@ def cell(value: float | None) -> str:
 
 
 def marked(figure: Figure) -> str:
-    """Return a figure's median, with the marks for noise and errors that `remarks` explains."""
-    return number(figure.value) + ("~" if figure.noisy else "") + ("!" if figure.errors else "")
+    """Return a figure's median, with the mark for noise that `remarks` explains."""
+    return number(figure.value) + ("~" if figure.noisy else "")
 
 
 def rounds(figures: Iterable[Figure]) -> str:
@@ -151,7 +151,8 @@ def remarks(results: Results) -> Iterator[tuple[str, str]]:
     for reason in results.skipped.values():
         yield "skipped", reason
     if results.errors:
-        yield "errors", "! marks figures with errors in a round; a failed measurement is left out"
+        places = dict.fromkeys(error.partition(": ")[0] for error in results.errors)
+        yield "errors", "; ".join(places)
     for reason, times in list(results.errors.items())[:_ERRORS]:
         yield "", f"{times} × {reason}"
     if len(results.errors) > _ERRORS:

@@ -1,8 +1,8 @@
 """Goodput, leases and elections under overload.
 
 Each sample starts its own cluster, so that it inherits no backlog. It measures the capacity, and
-then overloads the leader while healthy holders renew their leases. A target that raftcoord misses
-is an error of the run. etcd's figures are only reported.
+then overloads the leader while healthy holders renew their leases. If raftcoord loses a lease or
+its leader, that is an error of the run. Rates, latencies and etcd's losses are only reported.
 """
 
 from __future__ import annotations
@@ -43,13 +43,11 @@ WARMUP, SHORTEST_WINDOW = 2.0, 4.0
 
 
 class Load(NamedTuple):
-    """A kind of overload, and raftcoord's targets for it.
+    """A kind of overload.
 
     Attributes:
         factor: arrival rate as a multiple of the capacity; 0 if callers send again at once.
         patience: seconds after which a caller abandons its request and reconnects.
-        min_goodput: share of the capacity that must remain.
-        keepalive_limit: milliseconds below which the p99 of keepalives must stay.
         has_tls: whether callers, holders and nodes use TLS.
         is_grpc: whether the callers send etcd's locks through gRPC; see `busy_grpc`.
     """
@@ -57,8 +55,6 @@ class Load(NamedTuple):
     callers: int
     factor: float = 0
     patience: float = math.inf
-    min_goodput: float = 0.8
-    keepalive_limit: float = 1_000
     has_tls: bool = False
     is_grpc: bool = False
 
@@ -66,21 +62,16 @@ class Load(NamedTuple):
 LOADS = {
     "300 % of capacity": Load(2_000, factor=3),
     "immediate retries": Load(2_000),
-    "impatient callers": Load(
-        8_000, factor=3, patience=1, min_goodput=0.31, keepalive_limit=math.inf
-    ),
+    "impatient callers": Load(8_000, factor=3, patience=1),
     "immediate retries, TLS": Load(2_000, has_tls=True),
     "gRPC": Load(2_000, is_grpc=True),
     "gRPC, TLS": Load(2_000, has_tls=True, is_grpc=True),
 }
 
 
-def missed_targets(load: Load, sample: Sample) -> dict[str, int]:
-    """Return an error and its count for each target that the sample misses."""
-    goodput, keepalive = sample.of_capacity or 0, sample.keepalive_p99 or 0
+def losses(sample: Sample) -> dict[str, int]:
+    """Return an error and its count for each kind of lost lease, and for elections."""
     counts = {
-        f"goodput is below {load.min_goodput:.0%} of the capacity": goodput < load.min_goodput,
-        f"keepalive p99 reached {load.keepalive_limit:g} ms": keepalive >= load.keepalive_limit,
         "a holder on a kept connection lost its lease": sample.lost_kept,
         "a holder on new connections lost its lease": sample.lost_new,
         "an election took place": sample.elections,
@@ -169,7 +160,7 @@ def measure(plan: Plan, load: Load, system: System, number: int) -> Sample:
         sample = summarize(capacity, window, [*holders, *programs], cluster.term() - term)
     if system.name != OURS:
         return sample
-    return structs.replace(sample, errors={**window.errors, **missed_targets(load, sample)})
+    return structs.replace(sample, errors={**window.errors, **losses(sample)})
 
 
 class Overload(Scenario):

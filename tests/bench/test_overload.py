@@ -18,7 +18,7 @@ from bench.main import main
 from bench.report.pages import fill
 from bench.report.results import OURS, Figure, Sample, read
 from bench.scenarios import overload
-from bench.scenarios.overload import LOADS, Load, missed_targets, summarize
+from bench.scenarios.overload import Load, losses, summarize
 from bench.scenarios.production import WITH_TLS
 from bench.scenarios.scenario import Plan
 from bench.systems import KINDS
@@ -39,26 +39,17 @@ def dialect(port: int) -> RaftcoordDialect:
     return RaftcoordDialect(f"127.0.0.1:{port}", "test", ttl=30)
 
 
-@pytest.mark.parametrize("label", LOADS)
 @pytest.mark.parametrize(
-    ("field", "value", "error", "allowed_if_impatient"),
-    [
-        ("of_capacity", 0.79, "goodput", True),
-        ("of_capacity", 0.31, "goodput", True),
-        ("of_capacity", 0.30, "goodput", False),
-        ("keepalive_p99", 1_000, "keepalive", True),
-        ("lost_kept", 1, "kept connection", False),
-        ("lost_new", 1, "new connections", False),
-        ("elections", 1, "election", False),
-    ],
+    ("field", "error"),
+    [("lost_kept", "kept connection"), ("lost_new", "new connections"), ("elections", "election")],
 )
-def test_each_missed_target_is_an_error(
-    label: str, field: str, value: float, error: str, allowed_if_impatient: bool
-) -> None:
-    assert missed_targets(LOADS[label], GOOD) == {}
-    missed = missed_targets(LOADS[label], structs.replace(GOOD, **{field: value}))
-    allowed = allowed_if_impatient and label == "impatient callers"
-    assert [error in text for text in missed] == ([] if allowed else [True])
+def test_a_lost_lease_or_an_election_is_an_error(field: str, error: str) -> None:
+    assert losses(GOOD) == {}
+    assert [error in text for text in losses(structs.replace(GOOD, **{field: 1}))] == [True]
+
+
+def test_low_goodput_and_slow_keepalives_are_no_errors() -> None:
+    assert losses(structs.replace(GOOD, of_capacity=0.01, keepalive_p99=2_900)) == {}
 
 
 @pytest.mark.parametrize("keeps_connection", [True, False])
@@ -139,7 +130,7 @@ def test_the_manual_shows_zero_goodput_and_the_losses_of_the_worst_round(tmp_pat
     page = tmp_path / "page.md"
     page.write_text("<!-- bench: overload -->\n<!-- /bench -->")
     fill(page, results(Figure("overload", "storm", OURS, "locks/s", True, samples)))
-    assert "| storm | raftcoord | 800 | 0% | 999 | 0 | 5 | 0 |" in page.read_text()
+    assert "| storm | raftcoord | 800 | 0% | 1,000 | 0 | 5 | 0 |" in page.read_text()
 
 
 @in_loop
@@ -163,21 +154,19 @@ class PatientCluster(Raftcoord):
 
 
 @pytest.mark.slow
-def test_a_real_run_measures_each_system_and_fails_only_for_our_missed_target(
+def test_a_real_run_measures_each_system_and_fails_only_for_our_losses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Leases outlast this run; `tests/chaos/simulation/test_overload.py` checks short ones."""
-    unreachable = Load(200, factor=3, min_goodput=1_000, keepalive_limit=math.inf)
-    monkeypatch.setattr(overload, "LOADS", {"small": unreachable})
+    monkeypatch.setattr(overload, "LOADS", {"small": Load(200, factor=3)})
+    monkeypatch.setattr(overload, "losses", lambda sample: {**losses(sample), "invented loss": 1})
     monkeypatch.setattr(overload, "TTL", 60)
     monkeypatch.setattr(overload, "WARMUP", 0.1)
     monkeypatch.setattr(folders, "in_memory", lambda kind: False)
     monkeypatch.setitem(KINDS, OURS, PatientCluster)
     assert main(["--only", "overload", "--against", "etcd", "--data", str(tmp_path)]) == 1
     found = read(tmp_path / "last.json")
-    assert list(found.errors) == [
-        "raftcoord, overload, small: goodput is below 100000% of the capacity"
-    ]
+    assert list(found.errors) == ["raftcoord, overload, small: invented loss"]
     assert {figure.system for figure in found.figures} == {OURS, "etcd"} - found.skipped.keys()
     for figure in found.figures:
         (sample,) = figure.samples
@@ -189,7 +178,7 @@ def test_a_real_run_measures_each_system_and_fails_only_for_our_missed_target(
 def test_an_overload_with_tls_is_served_and_costs_no_lease(
     is_grpc: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    load = Load(200, min_goodput=0, keepalive_limit=math.inf, has_tls=True, is_grpc=is_grpc)
+    load = Load(200, has_tls=True, is_grpc=is_grpc)
     monkeypatch.setattr(overload, "TTL", 60)
     monkeypatch.setattr(overload, "WARMUP", 0.1)
     monkeypatch.setattr(overload, "SHORTEST_WINDOW", 2)

@@ -94,7 +94,9 @@ def test_noise_and_errors_are_reported() -> None:
     said = dict(remarks(found))
     assert "50%" in said["loaded"]
     assert said["skipped"] == "etcd is not installed"
-    assert {"noisy", "errors"} <= set(said)
+    assert "noisy" in said
+    assert said["errors"] == "raftcoord, locks, leader, 64"
+    assert "!" not in str(grid(found, "locks"))
     assert all(part in said[""] for part in ("3 ×", "leader, 64", "acquire: 503"))
 
 
