@@ -1,7 +1,11 @@
 """Idle lock holders that start at once, and then meet a failure: `python3 -m bench.fleet 5000`.
 
-It measures the figures in docs/operate/capacity.md. Each holder has its own connections and
-session. It exits with 1 if a lease is lost, or if the start causes an election or does not end.
+Each holder has its own connections and session. Once all renew at the leader and have a standby,
+the command measures the nodes' load, and kills the leader. It exits with 1 if a lease is lost, or
+if the start causes an election or does not end.
+
+The process that simulates the holders can itself be overloaded, and then loses leases although the
+cluster is fine. If the output says that the generator was a limit, try again with fewer holders.
 """
 
 from __future__ import annotations
@@ -180,7 +184,7 @@ def _note(text: str) -> None:
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python3 -m bench.fleet", description=__doc__)
     flag = partial(parser.add_argument, action="store_true")
-    parser.add_argument("holders", type=int)
+    parser.add_argument("holders", type=int, help="number of simulated clients")
     parser.add_argument("--ttl", type=float, default=15, help="seconds of each lease")
     parser.add_argument("--seconds", type=float, default=30, help="before and after each failure")
     parser.add_argument("--rate", type=float, default=math.inf, help="starts per second")
@@ -188,7 +192,11 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     flag("--rolling", help="restart each node as the runbook says; do not kill the leader")
     flag("--silent", help="freeze the leader; do not kill it")
     flag("--twice", help="let the next leader fail too")
-    flag("--tls", help="for clients and between the nodes")
+    flag(
+        "--tls",
+        help="for clients and between the nodes; compare only runs that print the same key "
+        "exchange, which determines the cost of a handshake",
+    )
     flag("--no-standby", help="imitate clients without one")
     options = parser.parse_args(arguments)
     if not (min(options.holders, options.seconds, options.rate) > 0 and 2 <= options.ttl <= 3_600):

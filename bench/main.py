@@ -8,49 +8,41 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from types import FrameType
 
-from bench import transfers
+from bench import parts
 from bench.cost.record import RECORDED, check, record
 from bench.errors import BenchError
 from bench.folders import DATA, data_folder
-from bench.pollers import report as pollers
+from bench.parts import PARTS
 from bench.report import manual
 from bench.report import results as files
 from bench.report.changes import changes
-from bench.report.pages import fill
+from bench.report.pages import fill, part_lines, put
 from bench.report.plots import write_plots
-from bench.report.results import OURS, Results
-from bench.report.terminal import console, show, show_changes, show_comparison
-from bench.runner import describe_run, measure
+from bench.report.results import OURS, Results, Scope
+from bench.report.terminal import console, show, show_changes, show_comparison, show_part
+from bench.runner import describe_run, measure, measure_part
 from bench.scenarios import ALL, Plan, Scenario, Selected
-from bench.scenarios.partitions import report as partitions
 from bench.scenarios.stages import STAGES
 from bench.scenarios.stalls.measure import report, stalls
 from bench.smoke import smoke_cost, smoke_partitions, smoke_stalls, smoke_workers
 from bench.systems import KINDS
 from bench.versus import CASES, commit_of, comparison, versus
-from bench.workers import report as workers
 from raftcoord import cluster_name
 from raftcoord.local.errors import ClusterError
 
-ONLY_IF_SELECTED = ("connections", "crowds", "keys", "many_keys", "slow_disks")
-"""Scenarios that would take minutes of a complete run."""
+ONLY_IF_SELECTED = ("connections", "crowds", "keys", "many_keys", "slow_disks", *PARTS)
+"""Scenarios and parts that would take minutes of a complete run."""
 QUICK = Plan(seconds=0.7, repeat=1, kills=2, locks=10_000, sessions=1_000, watchers=200, keys=2_000)
-MANUAL = Plan(seconds=10, repeat=3, minutes=math.inf)
-"""Plan of `--manual`. It has no time limit, which would reduce the rounds."""
+MANUAL = Plan(seconds=2, repeat=3, minutes=math.inf)
+"""Plan of `--manual`, which must fit into 15 minutes. A time limit would drop rounds or tables."""
 
-NAMES = {**ALL, "stages": STAGES}
+NAMES = {**ALL, "stages": STAGES, **PARTS}
 ALIASES = {"variants": "locks"}
 """Former scenario → the one that reports its main figure."""
-SEPARATE = {
-    "partitions": partitions.run,
-    "workers": workers.run,
-    "pollers": pollers.run,
-    "transfers": transfers.run,
-}
-"""Option → the benchmark that it runs instead of the scenarios."""
 
 
 def main(argv: list[str]) -> int:
@@ -73,6 +65,8 @@ def _go(options: argparse.Namespace) -> int:
         for scenario in ALL.values():
             print(f"{scenario.name:<13} {scenario.title}")
         print(f"{'stages':<13} {STAGES}")
+        for name in PARTS:
+            print(f"{name:<13} see --{name} in --help")
         return 0
     if options.record_cost:
         record(options.record_cost)
@@ -84,13 +78,18 @@ def _go(options: argparse.Namespace) -> int:
         smoke_partitions(options.data, _say)
         smoke_workers(options.data, _say)
         return status
-    if selected := [run for option, run in SEPARATE.items() if getattr(options, option)]:
-        return selected[0](options.data, options.report, _say)
+    if selected := [name for name in PARTS if getattr(options, name)]:
+        return max(_run_part(name, options) for name in selected)
     if options.stalls:
         found = stalls(options.data, _say, is_short=options.quick, only=options.only or ())
         return report(found)
     if options.versus:
         return _compare_revisions(options)
+    return _report_run(options)
+
+
+def _report_run(options: argparse.Namespace) -> int:
+    """Measure or read a run, and report it. Return 1 if it has errors or no figures."""
     # Read first, so that an unreadable file does not waste minutes of measuring.
     old = files.read(options.compare) if options.compare else None
     results = files.read(options.file) if options.file else _measure(options)
@@ -103,7 +102,17 @@ def _go(options: argparse.Namespace) -> int:
         write_plots(results, options.plots)
     if old is not None:
         show_changes(changes(old, results), console())
-    return 1 if results.errors or not (results.figures or results.stages) else 0
+    return 1 if results.errors or results.is_empty else 0
+
+
+def _run_part(name: str, options: argparse.Namespace) -> int:
+    """Run one benchmark of `bench.parts` alone. Return 1 if one of its checks fails."""
+    parts.require(name)
+    part = PARTS[name].run(_scope(options), options.data, _say)
+    show_part(part, console())
+    if options.report:
+        put(options.report, lambda section: part_lines(part) if section == name else None)
+    return int(not all(part.checks.values()))
 
 
 def _compare_revisions(options: argparse.Namespace) -> int:
@@ -115,6 +124,10 @@ def _compare_revisions(options: argparse.Namespace) -> int:
     files.write(results, options.json or options.data / "versus.json")
     show_comparison(results, comparison(results, commit), console())
     return int(bool(results.errors) or not results.figures)
+
+
+def _scope(options: argparse.Namespace) -> Scope:
+    return "tiny" if options.quick else "manual" if options.manual else "full"
 
 
 def _plan(options: argparse.Namespace) -> Plan:
@@ -134,26 +147,48 @@ def _measure(options: argparse.Namespace) -> Results:
             if missing := KINDS[name].missing():
                 raise BenchError(f"--manual needs every system of --against, but {missing}")
         cases = manual.cases()
-        only = options.only or [name for name in NAMES if name in cases]
-        scenarios = [Selected(ALL[one], cases.get(one), plan.repeat) for one in only if one in ALL]
+        only = options.only or [name for name in NAMES if name in cases or name in PARTS]
+        # The scenarios outside the rounds keep their own repetitions: an overload takes 15 s.
+        scenarios = [Selected(ALL[name], cases.get(name)) for name in only if name in ALL]
     else:
         only = options.only or [name for name in NAMES if name not in ONLY_IF_SELECTED]
         scenarios = [ALL[name] for name in only if name in ALL]
+    # Ask first, so that a missing package does not end the run after minutes.
+    versions = {name: parts.versions(name) for name in only if name in PARTS}
     with data_folder(options.data) as folder:
         results = describe_run(scenarios, folder)
+        # Each intermediate file says so, because a killed run cannot add the remark.
+        results.skipped["rest"] = "the rest of the run, which ended early"
+        save = partial(_write, results, options)
         try:
-            measure(results, plan, scenarios, against, folder, _say, "stages" in only)
+            if scenarios or "stages" in only:
+                measure(results, plan, scenarios, against, folder, _say, "stages" in only, save)
+            for name, found in versions.items():
+                results.versions.update(found)
+                measure_part(results, name, _scope(options), options.data, _say)
+                save()
         except BaseException:
-            if results.figures:
-                results.skipped["rest"] = "the rest of the run, which ended early"
+            if not results.is_empty:
                 _save(results, options)
             raise
+    del results.skipped["rest"]
     _save(results, options)
     return results
 
 
+def _file(options: argparse.Namespace) -> Path:
+    file: Path = options.json or options.data / "last.json"
+    return file
+
+
+def _write(results: Results, options: argparse.Namespace) -> None:
+    """Write the results so far. Without any, keep the file of the previous run."""
+    if not results.is_empty:
+        files.write(results, _file(options))
+
+
 def _save(results: Results, options: argparse.Namespace) -> None:
-    file = options.json or options.data / "last.json"
+    file = _file(options)
     files.write(results, file)
     write_plots(results, options.data / "plots")
     _say(f"results are in {file}, and plots are in {options.data / 'plots'}")
@@ -192,51 +227,42 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--list", action="store_true", help="print the scenarios and exit")
     parser.add_argument(
-        "--quick", action="store_true", help="short run with few locks, for a first look"
+        "--quick", action="store_true", help="short run with tiny sizes, for a first look"
     )
     parser.add_argument(
         "--manual",
         action="store_true",
-        help=f"measure the cases of the manual and the README, in {MANUAL.repeat} rounds",
+        help="measure every table of the manual and the README, in at most 15 minutes on two idle "
+        "cores; needs etcd (the first in PATH), Redis, ZooKeeper and PostgreSQL",
     )
     parser.add_argument(
         "--smoke",
         action="store_true",
         help="run --cost, a short check of stalls, and --partitions and --workers with tiny sizes",
     )
-    for flag, purpose in (
-        ("--cost", "check that no request executes over 1%% more bytecodes than recorded"),
-        ("--record-cost", "record the bytecodes of each kind of request"),
-    ):
+    purposes = {
+        "--cost": "check that no request executes over 1%% more bytecodes than recorded in FILE",
+        "--record-cost": "record the bytecodes of each kind of request as the new baseline; the "
+        "repository's is for Python 3.11, so with another Python, name a FILE here and for --cost",
+    }
+    for flag, purpose in purposes.items():
         parser.add_argument(
             flag, nargs="?", type=Path, const=RECORDED, metavar="FILE", help=purpose
         )
     parser.add_argument(
         "--stalls",
         action="store_true",
-        help="check that no request stalls a node; with --quick, without large states",
+        help="send each route its largest inputs, and fail if one stalls a node; with --quick, "
+        "without large states",
     )
+    for name, benchmark in PARTS.items():
+        parser.add_argument(f"--{name}", action="store_true", help=benchmark.help)
     parser.add_argument(
-        "--partitions",
-        action="store_true",
-        help="measure a ring with partitions beside classic rings and uhashring",
+        "--json",
+        type=Path,
+        metavar="FILE",
+        help="file for the results, written after each scenario (default: last.json in --data)",
     )
-    parser.add_argument(
-        "--workers",
-        action="store_true",
-        help="measure a saga's worker beside DBOS, with a small and a large backlog",
-    )
-    parser.add_argument(
-        "--pollers",
-        action="store_true",
-        help="measure three workers of a poller with few and many keys, and their deployment",
-    )
-    parser.add_argument(
-        "--transfers",
-        action="store_true",
-        help="measure a transfer between two databases, with and without a key",
-    )
-    parser.add_argument("--json", type=Path, metavar="FILE", help="file for the results")
     parser.add_argument(
         "--plots", type=Path, metavar="FOLDER", help="write the plots to this folder too"
     )

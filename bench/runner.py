@@ -17,7 +17,8 @@ from time import monotonic, sleep
 from msgspec import structs
 
 from bench.machine_info import busy_share, describe, processor_times, sync_floor
-from bench.report.results import Figure, Results, Sample
+from bench.parts import PARTS
+from bench.report.results import Figure, Results, Sample, Scope
 from bench.scenarios import Case, Plan, Scenario
 from bench.scenarios.stages import STAGES, stages
 from bench.systems import KINDS, System
@@ -25,6 +26,7 @@ from bench.systems.nodes import running
 from raftcoord.local.errors import ClusterError
 
 Say = Callable[[str], None]
+Save = Callable[[], None]
 _IDLE = 1.0
 ROUNDS = 0.4
 """Share of a run's time for the scenarios that are repeated in rounds."""
@@ -42,8 +44,12 @@ def measure(
     folder: Path,
     say: Say,
     with_stages: bool = False,
+    save: Save = lambda: None,
 ) -> None:
     """Add the scenarios' figures to the results, with the data of all systems under `folder`.
+
+    Args:
+        save: as for `run`.
 
     Raises:
         BenchError: a system does not start, or the stages cannot be measured.
@@ -56,12 +62,25 @@ def measure(
         else:
             results.skipped[name] = missing
             say(missing)
-    run(results, plan, scenarios, systems, say)
+    run(results, plan, scenarios, systems, say, save)
     if with_stages:
         say(f"stages: {STAGES}")
         begun = monotonic()
         results.stages = stages(plan, folder / "stages")
         results.took += monotonic() - begun
+        save()
+
+
+def measure_part(results: Results, name: str, scope: Scope, data: Path, say: Say) -> None:
+    """Add a benchmark of `bench.parts` to the results, or record why it failed."""
+    begun = monotonic()
+    try:
+        results.parts[name] = PARTS[name].run(scope, data, say)
+    except (ClusterError, OSError) as error:
+        results.failed[name] = str(error)
+        say(f"failed: {name}: {error}")
+    results.spent[name] = monotonic() - begun
+    results.took += results.spent[name]
 
 
 def describe_run(scenarios: Sequence[Scenario], folder: Path) -> Results:
@@ -82,11 +101,13 @@ def run(
     scenarios: Sequence[Scenario],
     systems: Mapping[str, System],
     say: Say,
+    save: Save = lambda: None,
 ) -> None:
     """Start the systems, add a figure for each label and case to the results, and stop them.
 
     Args:
         systems: label in the results → system. Two systems may be of the same kind.
+        save: called after each scenario of each round, so that a killed run keeps its figures.
 
     A failed measurement is recorded in `results.failed`, and the run continues. Raises BenchError
     if a system does not start.
@@ -97,7 +118,7 @@ def run(
         for label, system in systems.items():
             results.versions[label] = system.version()
             system.idle = results.idle[label] = _idle(system)
-        course = _Scheduler(results, plan, systems, say, begun)
+        course = _Scheduler(results, plan, systems, say, save, begun)
         course.rounds([scenario for scenario in scenarios if scenario.repeats])
         filling = any(scenario.fills for scenario in scenarios)
         for scenario in scenarios:
@@ -122,12 +143,14 @@ class _Scheduler:
         plan: Plan,
         systems: Mapping[str, System],
         say: Say,
+        save: Save,
         begun: float,
     ) -> None:
         self._results = results
         self._plan = plan
         self._systems = systems
         self._say = say
+        self._save = save
         self._begun = begun
         self._failures: Counter[str] = Counter()
 
@@ -154,12 +177,13 @@ class _Scheduler:
 
     @contextmanager
     def timed(self, scenario: Scenario) -> Iterator[None]:
-        """Add the duration of the block to the scenario's time, and update the run's."""
+        """Add the duration of the block to the scenario's time and the run's, and save the run."""
         begun = monotonic()
         yield
         spent = self._results.spent
         spent[scenario.name] = spent.get(scenario.name, 0.0) + monotonic() - begun
         self._results.took = monotonic() - self._begun
+        self._save()
 
     def once(self, scenario: Scenario, share: float = 1.0) -> None:
         """Measure a scenario outside the rounds.

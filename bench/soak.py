@@ -253,7 +253,7 @@ def main(argv: Sequence[str]) -> int:
     """Run the command. Return 0 on success, 1 on failure, 130 if interrupted."""
     parser = argparse.ArgumentParser(prog="python3 -m bench.soak", description=__doc__)
     parser.add_argument("file", nargs="?", type=Path, help="an earlier run, instead of a new one")
-    parser.add_argument("--minutes", type=int, default=30)
+    parser.add_argument("--minutes", type=int, default=30, help="length of the load")
     parser.add_argument("--scale", type=float, default=1.0, help="factor for all rates")
     parser.add_argument(
         "--only", nargs="+", choices=KINDS, default=KINDS, help="send only these parts of the mix"

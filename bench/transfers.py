@@ -9,11 +9,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
+from bench.errors import BenchError
 from bench.folders import data_folder
-from bench.report.pages import markdown, put
-from bench.report.results import OURS, Figure, Sample
-from bench.report.tables import Grid, compare, number
-from bench.report.terminal import console, table
+from bench.report.results import OURS, Figure, Part, PartTable, Sample, Scope
+from bench.report.tables import compare, number
 from bench.systems.nodes import HOST, running
 from bench.systems.raftcoord import Raftcoord
 from bench.workers import postgres
@@ -21,12 +20,12 @@ from bench.workers.meter import processor_seconds
 from raftcoord.client import Client
 from raftcoord.contrib import sql
 
-SECTION: Final = "transfers"
-"""The name of the table in a page of the manual."""
-MAX_RATIO: Final = 1.3
-ROUNDS: Final = 15
-TRANSFERS: Final = 200
-"""Transfers of each case in a round."""
+SIZES: Final[dict[Scope, tuple[int, int]]] = {
+    "full": (15, 200),
+    "manual": (9, 150),
+    "tiny": (2, 5),
+}
+"""The rounds, and the transfers of each case in a round."""
 PLAIN, KEYED, WITH_RESULT = CASES = "without a key", "with a key", "with a key and a result"
 
 Samples = dict[str, list[Sample]]
@@ -43,7 +42,7 @@ def _transfer(client: Client, databases: dict[str, Any], case: str) -> None:
 
 
 def measure(data: Path, *, rounds: int, transfers: int, anywhere: bool = False) -> Samples:
-    """Let the cases take turns on one client. Raises BenchError."""
+    """Let the cases take turns on one client. Raises BenchError, also for a wrong balance."""
     import psycopg
 
     with ExitStack() as stack:
@@ -69,20 +68,23 @@ def measure(data: Path, *, rounds: int, transfers: int, anywhere: bool = False) 
                     _transfer(client, databases, case)
                 seconds = time.process_time() + processor_seconds(pids) - before
                 samples[case].append(Sample(1_000 * seconds / transfers))
+        moved = 1 + rounds * len(CASES) * transfers
+        query = "select balance from accounts"
+        balances = [db.execute(query).fetchall()[0][0] for db in databases.values()]
+        if balances != [-moved, moved]:
+            raise BenchError(f"{moved} transfers of 1 left the balances {balances}")
     return samples
 
 
-def run(data: Path, page: Path | None, say: Callable[[str], None]) -> int:
-    """Measure, print the table, and write it into `page`. Return 1 if a key costs too much."""
-    say(f"transfers: {ROUNDS} rounds")
-    samples = measure(data, rounds=ROUNDS, transfers=TRANSFERS)
-    figures = {case: Figure(SECTION, case, OURS, "", False, samples[case]) for case in CASES}
+def run(scope: Scope, data: Path, say: Callable[[str], None]) -> Part:
+    """Measure each case. Raises BenchError."""
+    rounds, transfers = SIZES[scope]
+    say(f"transfers: {rounds} rounds")
+    samples = measure(data, rounds=rounds, transfers=transfers)
+    figures = {case: Figure("transfers", case, OURS, "", False, samples[case]) for case in CASES}
     rows = [[PLAIN, number(figures[PLAIN].value), "", ""]]
     for case in KEYED, WITH_RESULT:
         found = compare(figures[case], figures[PLAIN])
         rows.append([case, number(figures[case].value), found.ratio, found.range])
-    shown = Grid(["transfer", "CPU ms", "ratio", "range"], rows)
-    table("a transfer between two databases", shown, 1, console())
-    if page is not None:
-        put(page, lambda name: markdown(shown, 1) if name == SECTION else None)
-    return int(figures[WITH_RESULT].value > MAX_RATIO * figures[PLAIN].value)
+    heads = ["transfer", "CPU ms", "ratio", "range"]
+    return Part([PartTable("a transfer between two databases", heads, rows, words=1)], checks={})

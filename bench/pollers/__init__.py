@@ -5,5 +5,5 @@
 - `rounds`: reads those logs, and finds the keys that two workers polled at once.
 - `site`: the servers and the workers' processes.
 - `measure`: the sizes, the steady states and the deployments.
-- `report`: compares the samples with each other and with the goals.
+- `report`: compares the samples with each other, and checks them.
 """

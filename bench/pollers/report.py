@@ -1,21 +1,16 @@
-"""Compares the samples with each other and with the goals."""
+"""Compares the samples with each other, and checks them."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-from bench.errors import BenchError
 from bench.pollers.job import Load
-from bench.pollers.measure import FULL, WORKERS, Deployment, Sizes, Steady, measure
-from bench.report.pages import markdown, put
+from bench.pollers.measure import FULL, TINY, WORKERS, Deployment, Sizes, Steady, measure
+from bench.report.results import Part, PartTable, Scope
 from bench.report.tables import Grid, number
-from bench.report.terminal import console, table
 
-SECTION: Final = "pollers"
-"""The name of the tables in a page of the manual."""
 MAX_GROWTH: Final = 1.2
 """Factor by which a round may cost more beside the larger number of keys."""
 SPARE: Final = 1
@@ -64,10 +59,10 @@ def deployment_grid(deployments: Sequence[Deployment]) -> Grid:
     return Grid(["keys", "wait in a round", "rounds", "failed", "moves", "overlaps"], rows)
 
 
-def goals(
+def checks(
     sizes: Sizes, windows: Sequence[Steady], deployments: Sequence[Deployment]
 ) -> Iterator[tuple[str, bool]]:
-    """Yield each goal with its figures, and whether it is met."""
+    """Yield each check with its figures, and whether it has passed."""
     idle, small, large = (_combined(windows, it) for it in (sizes.idle, sizes.small, sizes.large))
     worker = (large.workers / large.rounds) / (small.workers / small.rounds)
     both = _cost(large) / _cost(small)
@@ -93,23 +88,13 @@ def _cost(total: Steady) -> float:
     return (total.workers + total.servers) / total.rounds
 
 
-def run(data: Path, page: Path | None, say: Callable[[str], None]) -> int:
-    """Measure, print the tables, and write them into `page`. Return 1 if a goal is missed.
-
-    Raises:
-        BenchError: psycopg, its pool or PostgreSQL is not installed, or a measurement failed.
-    """
-    if not all(map(find_spec, ("psycopg", "psycopg_pool"))):
-        install = ".venv/bin/python -m pip install -c cluster/pins/external.txt"
-        raise BenchError(f"--pollers needs psycopg's pool: {install} 'psycopg[binary,pool]'")
-    windows, deployments = measure(FULL, data, say)
+def run(scope: Scope, data: Path, say: Callable[[str], None]) -> Part:
+    """Measure the steady states and the deployments. Raises BenchError."""
+    sizes = TINY if scope == "tiny" else FULL
+    windows, deployments = measure(sizes, data, say)
     steady, deployed = steady_grid(windows), deployment_grid(deployments)
-    table("three workers of a poller in a steady state", steady, 0, console())
-    table("a rolling deployment of all workers", deployed, 0, console())
-    verdicts = dict(goals(FULL, windows, deployments))
-    for goal, is_met in verdicts.items():
-        print(f"{'met' if is_met else 'MISSED':<6}  {goal}")
-    if page is not None:
-        lines = [*markdown(steady, 0), "", *markdown(deployed, 0)]
-        put(page, lambda name: lines if name == SECTION else None)
-    return int(not all(verdicts.values()))
+    tables = [
+        PartTable("three workers of a poller in a steady state", *steady, words=0),
+        PartTable("a rolling deployment of all workers", *deployed, words=0, is_published=False),
+    ]
+    return Part(tables, dict(checks(sizes, windows, deployments)))

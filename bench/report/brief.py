@@ -1,57 +1,116 @@
-"""Headline figures for the README: locks, keys and failover beside etcd and Redis."""
+"""Headline figures for the README and `docs/zh.md`: locks, keys, sagas and failover."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from bench.report.manual import MISSING, Row, both, measured
-from bench.report.results import OURS, Results
-from bench.report.tables import UNCLEAR, Grid, compare, number, rounds
+from bench.report.results import OURS, Figure, Results
+from bench.report.tables import UNCLEAR, Grid, compare, number
 
 ETCD, REDIS = "etcd", "redis"
 NAMES = {ETCD: "etcd", REDIS: "Redis"}
 RATES = {
-    Row("lock+unlock from one Python thread", "clients", "1 thread"): REDIS,
-    Row("lock+unlock with TLS and a credential, 64 connections", "production", "leader, 64"): ETCD,
-    Row("key get, 64 connections", "keys", "get, leader, native : gRPC"): ETCD,
-    Row("the same from etcd's gRPC clients", "keys", "get, leader, gRPC : gRPC"): ETCD,
+    Row("locks", "production", "leader, 64"): ETCD,
+    Row("gets", "keys", "get, leader, native : gRPC"): ETCD,
+    Row("thread", "clients", "1 thread"): REDIS,
 }
-"""Each headline rate → the system that it is compared with."""
+"""Each headline rate of a scenario → the system that it is compared with."""
 FAILURES = (
-    Row("is killed", "failover", "killed (SIGKILL)"),
-    Row("goes silent", "failover", "silent (SIGSTOP)"),
+    Row("killed", "failover", "killed (SIGKILL)"),
+    Row("silent", "failover", "silent (SIGSTOP)"),
 )
 
 
-def grid(results: Results) -> Grid:
+class Wording(NamedTuple):
+    """The texts of the section in one language.
+
+    Attributes:
+        rates: label of a rate → its text, in the order of the table.
+        failures: label of a failure → its sentence.
+    """
+
+    heads: list[str]
+    rates: dict[str, str]
+    failures: dict[str, str]
+    unclear: str
+    conditions: str
+
+
+ENGLISH = Wording(
+    heads=["per second", OURS, "other system", "ratio"],
+    rates={
+        "locks": "lock+unlock with TLS and a credential, 64 connections",
+        "gets": "key get, 64 connections",
+        "sagas": "runs of a saga with three steps, one worker",
+        "thread": "lock+unlock from one Python thread",
+    },
+    failures={
+        "killed": "If the leader is killed, writes resume after {ours} s (etcd: {theirs} s).",
+        "silent": "If the leader goes silent, they resume after {ours} s (etcd: {theirs} s).",
+    },
+    unclear=UNCLEAR,
+    conditions="These are medians of {rounds} rounds, with all nodes and the load on {cores} cores "
+    "({cpu}). {etcd} is used through gRPC. Redis and DBOS's PostgreSQL run as single nodes, so "
+    "they replicate nothing.",
+)
+CHINESE = Wording(
+    heads=["每秒次数", OURS, "其他系统", "比值"],
+    rates={
+        "locks": "加锁并解锁，使用 TLS 和凭证，64 个连接",
+        "gets": "读取键，64 个连接",
+        "sagas": "执行三步的 Saga，一个工作进程",
+        "thread": "加锁并解锁，单个 Python 线程",
+    },
+    failures={
+        "killed": "主节点被杀死后，写入在 {ours} 秒后恢复（etcd：{theirs} 秒）。",
+        "silent": "主节点失去响应后，写入在 {ours} 秒后恢复（etcd：{theirs} 秒）。",
+    },
+    unclear="无明显差异",
+    conditions="以上是 {rounds} 轮测量的中位数，所有节点和负载共用 {cores} 个核心（{cpu}）。"
+    "{etcd} 通过 gRPC 访问。Redis 和 DBOS 的 PostgreSQL 都是单节点，不做复制。",
+)
+SECTIONS = {"brief": ENGLISH, "brief_zh": CHINESE}
+"""Name of a section of a page → its texts."""
+
+
+def _rates(results: Results) -> dict[str, tuple[Figure, Figure] | None]:
+    """Return both figures of each headline rate, by label; None if the run lacks one."""
+    workers = results.parts.get("workers")
+    rates = {row.label: both(results, row, other) for row, other in RATES.items()}
+    return {**rates, "sagas": workers.headline if workers else None}
+
+
+def grid(results: Results, wording: Wording) -> Grid:
     """Return both medians and their ratio for each headline rate."""
-    rows = []
-    for row, other in RATES.items():
+    rows, rates = [], _rates(results)
+    for label, text in wording.rates.items():
         cells = [MISSING, "", ""]
-        if figures := both(results, row, other):
-            ours, theirs = (number(figure.value) for figure in figures)
-            found = compare(*figures)
-            ratio = f"{found.ratio} ({UNCLEAR})" if found.verdict == UNCLEAR else found.ratio
-            cells = [ours, f"{NAMES[other]}: {theirs}", ratio]
-        rows.append([row.label, *cells])
-    return Grid(["per second", OURS, "other system", "ratio"], rows)
+        if figures := rates[label]:
+            ours, theirs = figures
+            found = compare(ours, theirs)
+            remark = f" ({wording.unclear})" if found.verdict == UNCLEAR else ""
+            other = NAMES.get(theirs.system, theirs.system)
+            cells = [number(ours.value), f"{other}: {number(theirs.value)}", found.ratio + remark]
+        rows.append([text, *cells])
+    return Grid(wording.heads, rows)
 
 
-def sentences(results: Results) -> Iterator[str]:
+def sentences(results: Results, wording: Wording) -> Iterator[str]:
     """Yield the failover times, and the conditions. Raises ValueError if etcd has no figures."""
     shown = measured(results, (*RATES, *FAILURES), ETCD)
-    shown += [figure for row in RATES for figure in both(results, row, REDIS) or ()]
-    times = []
+    shown += [figure for figures in _rates(results).values() for figure in figures or ()]
     for row in FAILURES:
         if figures := both(results, row, ETCD):
             ours, theirs = (number(figure.value) for figure in figures)
-            times.append(f"{ours} s after the leader {row.label} (etcd: {theirs} s)")
-    if times:
-        yield from (f"Writes resume {', and '.join(times)}.", "")
-    here = results.surroundings
-    yield (
-        f"These are medians of {rounds(shown)}, with all nodes and the load on {here['cores']} "
-        f"cores ({here['cpu']}). {results.versions[ETCD]} is used through gRPC, with the requests "
-        "of its Go client's `Mutex` for locks. Redis runs as a single node, so it replicates "
-        "nothing."
+            yield wording.failures[row.label].format(ours=ours, theirs=theirs)
+    counts = [len(figure.samples) for figure in shown]
+    least, most = min(counts), max(counts)
+    yield ""
+    yield wording.conditions.format(
+        rounds=f"{least}–{most}" if least < most else most,
+        cores=results.surroundings["cores"],
+        cpu=results.surroundings["cpu"],
+        etcd=results.versions[ETCD],
     )

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from msgspec import structs
 
 from bench.report.results import OURS, Figure, Results
-from bench.report.tables import UNCLEAR, Grid, cell, compare, marked, number
+from bench.report.tables import UNCLEAR, Grid, cell, compare, marked
 
 
 class Row(NamedTuple):
@@ -20,23 +20,16 @@ class Row(NamedTuple):
 
 
 class Column(NamedTuple):
-    """A column after the ratio. It appears once per side: 0 is raftcoord, 1 the other system."""
+    """A column after the ratio. It appears once for each of the two systems."""
 
     head: str
     text: Callable[[Figure], str]
-    sides: tuple[int, ...] = (0, 1)
-
-
-def _rejected(figure: Figure) -> str:
-    share = figure.worst("refused")
-    return f"{number(100 * share)}%" if share else "none"
 
 
 P99 = Column("p99 ms", lambda figure: cell(figure.typical("p99")))
 CPU = Column("CPU µs", lambda figure: cell(figure.typical("cpu")))
 LONGEST = Column("longest", lambda figure: cell(figure.worst("value")))
 LONGEST_WAIT = Column("longest wait ms", lambda figure: cell(figure.worst("longest_wait")))
-REJECTED = Column("rejected", _rejected, sides=(0,))
 
 
 class Table(NamedTuple):
@@ -49,37 +42,34 @@ class Table(NamedTuple):
 
     other: str
     rows: tuple[Row, ...]
-    columns: tuple[Column, ...] = (CPU, P99)
+    columns: tuple[Column, ...]
     unit: str = ""
     compared: str = "value"
 
 
-_THREADS = tuple(
-    Row(case, "clients", case)
-    for case in ("1 thread", "1 thread, wait_for_release=False", "64 threads")
-)
+_THREAD = Row("1 thread", "clients", "1 thread")
 _TASKS = Row("64 tasks", "clients", "64")
 _CONTENDED = Row("64 tasks, contended", "contended", "Python clients")
 TABLES = {
     "etcd_locks": Table(
         "etcd",
         (
-            Row("production, leader, 1", "production", "leader, 1"),
-            Row("production, leader, 64", "production", "leader, 64"),
-            Row("production, follower, 64", "production", "follower, 64"),
-            Row("production, keyed, leader, 64", "production", "keyed, leader, 64"),
-            Row("plain, leader, 1", "locks", "leader, 1"),
-            Row("plain, leader, 64", "locks", "leader, 64"),
-            Row("contended, leader, 64", "contended", "HTTP"),
+            Row("production, 1", "production", "leader, 1"),
+            Row("production, 64", "production", "leader, 64"),
+            Row("keyed, 64", "production", "keyed, leader, 64"),
+            Row("plain, 64", "locks", "leader, 64"),
+            Row("contended, 64", "contended", "HTTP"),
         ),
+        (P99,),
     ),
     "etcd_keys": Table(
         "etcd",
         tuple(
-            Row(f"{verb}, {case}", "keys", f"{verb}, {case}")
+            Row(f"{verb}, {protocol}", "keys", f"{verb}, leader, {protocol} : gRPC")
             for verb in ("put", "get")
-            for case in ("leader, native : gRPC", "leader, gRPC : gRPC")
+            for protocol in ("native", "gRPC")
         ),
+        (CPU,),
     ),
     "etcd_latency": Table(
         "etcd",
@@ -87,16 +77,7 @@ TABLES = {
         (P99,),
         "p50 ms",
     ),
-    "etcd_connections": Table(
-        "etcd",
-        tuple(
-            Row(f"{where}, {count}", "connections", f"{where}, {count}")
-            for count in ("63", "255", "1,000")
-            for where in ("leader", "all nodes")
-        ),
-        (CPU, P99, REJECTED),
-    ),
-    "redis": Table("redis", (*_THREADS, _TASKS, _CONTENDED), ()),
+    "redis": Table("redis", (_THREAD, _TASKS, _CONTENDED), ()),
     "redis_handovers": Table("redis", (_CONTENDED,), (LONGEST_WAIT,), "hand-overs/s", "handovers"),
     "zookeeper": Table("zookeeper", (_TASKS, _CONTENDED), ()),
     "etcd_failover": Table(
@@ -108,34 +89,29 @@ TABLES = {
         (LONGEST,),
         "seconds",
     ),
-    "etcd_slow_disks": Table(
-        "etcd",
-        tuple(
-            Row(f"{sync} s per sync", "slow_disks", f"{sync} s per sync")
-            for sync in (0.05, 0.2, 0.45, 0.7)
-        ),
-        (LONGEST,),
-        "seconds",
-    ),
 }
 """Name of a section of the page → its table."""
-WHOLE = ("transactions", "sagas", "overload", "stages")
-"""Scenarios of which the manual needs all cases."""
+SCENARIOS = {
+    "transactions": {"leader, 1", "leader, 64"},
+    "sagas": {"32 at once"},
+    "overload": {"300 % of capacity", "impatient callers"},
+}
+"""Scenario whose own table the page shows → the labels of the cases in it."""
 OMITTED = {
-    "overload": ("±", "p50 ms", "rounds", "ratio", "range", f"for {OURS}"),
+    "overload": ("±", "p50 ms", "p99 ms", "refused", "rounds", "ratio", "range", f"for {OURS}"),
     **dict.fromkeys(("transactions", "sagas"), ("±", "CPU µs", "rounds")),
 }
 """Scenario → the columns of its table for which the page has no room."""
 MISSING = "not measured"
 
 
-def cases() -> dict[str, set[str] | None]:
-    """Return the labels of the cases that the manual needs, by scenario; None for all cases."""
+def cases() -> dict[str, set[str]]:
+    """Return the labels of the cases that the manual needs, by scenario."""
     labels: dict[str, set[str]] = {}
     for table in TABLES.values():
         for row in table.rows:
             labels.setdefault(row.scenario, set()).add(row.case)
-    return {**labels, **dict.fromkeys(WHOLE)}
+    return {**labels, **SCENARIOS}
 
 
 def both(results: Results, row: Row, other: str) -> tuple[Figure, Figure] | None:
@@ -162,7 +138,7 @@ def grid(results: Results, table: Table) -> Grid:
     """
     first, *_ = measured(results, table.rows, table.other)
     systems = (OURS, table.other)
-    further = [(column, side) for column in table.columns for side in column.sides]
+    further = [(column, side) for column in table.columns for side in (0, 1)]
     heads = [table.unit or first.unit, *systems, "ratio", "range"]
     heads += [f"{systems[side]} {column.head}" for column, side in further]
     rows = []

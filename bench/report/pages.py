@@ -1,10 +1,9 @@
 """Writing measured figures into the manual, so that none is typed by hand.
 
 The text between `<!-- bench: NAMES -->` and `<!-- /bench -->` is replaced. NAMES are scenarios,
-the tables of `bench.report.manual`, `all`, `machine`, `stages`, or `brief` for the README. `all`
-also writes plots into a folder named after the page. Only `bench.soak` fills the section `soak`,
-and only `--stalls`, `--partitions`, `--workers`, `--pollers` and `--transfers` the sections with
-their names.
+the tables of `bench.report.manual`, the benchmarks of `bench.parts`, `all`, `machine`, `stages`,
+`brief` for the README, or `brief_zh` for its Chinese version. `all` also writes plots into a folder
+named after the page. Only `bench.soak` fills the section `soak`.
 """
 
 from __future__ import annotations
@@ -15,13 +14,13 @@ from pathlib import Path
 
 from bench.report import brief, manual
 from bench.report.plots import write_plots
-from bench.report.results import Results
+from bench.report.results import Part, Results
 from bench.report.tables import Grid, grid, machine, remarks, stages
 
 _MARK = re.compile(r"<!-- bench: ([\w, ]+) -->")
 _PLACE = re.compile(r"(<!-- bench: ([\w, ]+) -->\n).*?(<!-- /bench -->)", re.DOTALL)
 _SEPARATE = ("soak", "stalls", "partitions", "workers", "pollers", "transfers", "keys", "many_keys")
-"""Sections for which a complete run has no figures."""
+"""Sections that stay as they are, unless the run has a part of that name."""
 _TERMINAL_ONLY = ("idle", "load", "")
 """Labels of the details that a page leaves out. The lines without a label list single errors."""
 
@@ -44,11 +43,17 @@ def fill(page: Path, results: Results, sections: Collection[str] = ()) -> int:
         raise ValueError(f"{page} has no section {min(unknown)!r}, only {', '.join(sorted(asked))}")
 
     def lines(name: str) -> Iterable[str] | None:
-        if (name not in sections) if sections else name in _SEPARATE:
+        if sections and name not in sections:
+            return None
+        if name in results.parts:
+            return part_lines(results.parts[name])
+        if name in results.failed:  # the old table would pass for one of this run
+            return [manual.MISSING]
+        if name in _SEPARATE and not sections:
             return None
         if name == "all":
             write_plots(results, plots)
-        return _part(name, results, plots.name, asked)
+        return _generated(name, results, plots.name, asked)
 
     return put(page, lines)
 
@@ -76,11 +81,18 @@ def put(page: Path, lines: Callable[[str], Iterable[str] | None]) -> int:
     return places
 
 
+def part_lines(part: Part) -> Iterator[str]:
+    """Yield a part's published tables as Markdown."""
+    for table in part.tables:
+        if table.is_published:
+            yield from (*markdown(Grid(table.heads, table.rows), table.words), "")
+
+
 def _split(names: str) -> list[str]:
     return [name.strip() for name in names.split(",")]
 
 
-def _part(name: str, results: Results, plots: str, asked: set[str]) -> Iterator[str]:
+def _generated(name: str, results: Results, plots: str, asked: set[str]) -> Iterator[str]:
     """Yield the lines for one name. `all` covers the scenarios that have no section of their
     own."""
     if name == "machine":
@@ -89,8 +101,9 @@ def _part(name: str, results: Results, plots: str, asked: set[str]) -> Iterator[
                 yield f"- {word}: {sentence}"
     elif name == "stages" and results.stages:
         yield from markdown(stages(results), 1)
-    elif name == "brief":
-        yield from (*markdown(brief.grid(results), 1), "", *brief.sentences(results))
+    elif wording := brief.SECTIONS.get(name):
+        yield from markdown(brief.grid(results, wording), 1)
+        yield from ("", *brief.sentences(results, wording))
     elif name in manual.TABLES:
         yield from markdown(manual.grid(results, manual.TABLES[name]), 1)
     elif name == "all":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 from msgspec import Struct, field
@@ -14,6 +14,9 @@ from bench.stats import NOISY, Ratio, median, ratio_of_medians, spread
 
 FORMAT = 2
 OURS = "raftcoord"
+
+Scope = Literal["full", "manual", "tiny"]
+"""How much a part measures: everything, what the manual shows, or everything with tiny sizes."""
 
 
 class Sample(Struct, frozen=True, omit_defaults=True):
@@ -101,18 +104,47 @@ class Figure(Struct, frozen=True):
         return max(values) if None not in values else None
 
 
+class PartTable(Struct, frozen=True):
+    """A table of a part.
+
+    Attributes:
+        words: number of leading columns that hold text.
+        is_published: whether a page shows it too, and not only the terminal.
+    """
+
+    title: str
+    heads: list[str]
+    rows: list[list[str]]
+    words: int
+    is_published: bool = True
+
+
+class Part(Struct, frozen=True):
+    """The results of one benchmark of `bench.parts`.
+
+    Attributes:
+        checks: each check for a regression or a wrong result → whether it has passed.
+        headline: raftcoord's figure for the README, and that of the other system.
+    """
+
+    tables: list[PartTable]
+    checks: dict[str, bool]
+    headline: tuple[Figure, Figure] | None = None
+
+
 class Results(Struct, kw_only=True):
     """Results of one run.
 
     Attributes:
         took: duration in seconds.
         window: seconds of each measurement; 0 if the file does not record it.
-        spent: seconds per scenario.
+        spent: seconds per scenario or part.
         titles: description of each scenario.
         skipped: reason for each skipped system or scenario.
-        failed: reason for each failed case.
+        failed: reason for each failed case or part.
         idle: share of one core that each system uses without load.
         stages: microseconds per lock+unlock, by node and part.
+        parts: results of the benchmarks of `bench.parts`, by name.
     """
 
     format: int = FORMAT
@@ -131,6 +163,7 @@ class Results(Struct, kw_only=True):
     titles: dict[str, str] = field(default_factory=dict)
     figures: list[Figure] = field(default_factory=list)
     stages: dict[str, dict[str, float]] = field(default_factory=dict)
+    parts: dict[str, Part] = field(default_factory=dict)
 
     def add(self, figure: Figure, sample: Sample) -> None:
         """Add a sample to its figure, and the figure to the results if it is new."""
@@ -154,6 +187,11 @@ class Results(Struct, kw_only=True):
         yield from cases.items()
 
     @property
+    def is_empty(self) -> bool:
+        """Return whether nothing has been measured."""
+        return not (self.figures or self.stages or self.parts)
+
+    @property
     def others(self) -> float:
         """Return the share of all processors that other processes used, as a median of the samples.
 
@@ -169,6 +207,9 @@ class Results(Struct, kw_only=True):
         for figure in self.figures:
             for reason, times in figure.errors.items():
                 found[f"{figure.system}, {figure.scenario}, {figure.case}: {reason}"] = times
+        for name, part in self.parts.items():
+            failed = [check for check, has_passed in part.checks.items() if not has_passed]
+            found |= {f"{name}: failed to confirm that {check}": 1 for check in failed}
         return found
 
 
@@ -188,9 +229,15 @@ def ratio(ours: Figure, theirs: Figure) -> Ratio | None:
 
 
 def write(results: Results, file: Path) -> None:
-    """Write the results as JSON."""
+    """Write the results as JSON. An interruption leaves the file's earlier content intact."""
     text = msgspec.json.format(msgspec.json.encode(results), indent=1)
-    file.write_bytes(text + b"\n")
+    if file.exists() and not file.is_file():  # a rename would replace a pipe or /dev/stdout
+        file.write_bytes(text + b"\n")
+        return
+    file = file.resolve()
+    unfinished = file.with_name(f"{file.name}.new")
+    unfinished.write_bytes(text + b"\n")
+    unfinished.replace(file)
 
 
 def read(file: Path) -> Results:

@@ -9,7 +9,7 @@ from rich.table import Table
 from rich.text import Text
 
 from bench.report.changes import Change
-from bench.report.results import Results
+from bench.report.results import Part, Results
 from bench.report.tables import UNCLEAR, Grid, grid, machine, remarks, stages
 
 _WIDE = 168
@@ -35,8 +35,18 @@ def show(results: Results, to: Console) -> None:
     if results.stages:
         title = "processor time of a lock+unlock by node, 64 clients of the leader"
         table(title, stages(results), 1, to)
+    for part in results.parts.values():
+        show_part(part, to)
     to.print()
     _words(remarks(results), to)
+
+
+def show_part(part: Part, to: Console) -> None:
+    """Print a part's tables and checks."""
+    for each in part.tables:
+        table(each.title, Grid(each.heads, each.rows), each.words, to)
+    for check, has_passed in part.checks.items():
+        to.print(Text(f"{'passed' if has_passed else 'FAILED'}  {check}"))
 
 
 def show_changes(changes: Iterable[Change], to: Console) -> None:

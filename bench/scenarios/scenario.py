@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from bench.report.results import Sample
 from bench.systems.nodes import System
@@ -92,16 +92,14 @@ class Selected(Scenario):
 
     Args:
         labels: labels of the cases to keep; None for all.
-        least: smallest number of repetitions, if the scenario runs outside the rounds.
     """
 
-    def __init__(self, scenario: Scenario, labels: Collection[str] | None, least: int = 1) -> None:
+    def __init__(self, scenario: Scenario, labels: Collection[str] | None) -> None:
         self.name, self.title, self.unit = scenario.name, scenario.title, scenario.unit
         self.more_is_better, self.repeats = scenario.more_is_better, scenario.repeats
         self.fills = scenario.fills
         self._scenario = scenario
         self._labels = labels
-        self._least = least
 
     def own_systems(self) -> list[System]:
         return self._scenario.own_systems()
@@ -109,7 +107,7 @@ class Selected(Scenario):
     def cases(self, plan: Plan) -> Iterator[Case]:
         for case in self._scenario.cases(plan):
             if self._labels is None or case.label in self._labels:
-                yield replace(case, times=max(case.times, self._least))
+                yield case
 
     def close(self) -> None:
         self._scenario.close()

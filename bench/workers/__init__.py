@@ -4,5 +4,5 @@
 - `ours`, `theirs`: the programs of the two workers.
 - `postgres`: the server for the system database of DBOS.
 - `measure`: the sizes and the rounds.
-- `report`: compares the samples with each other and with the goals.
+- `report`: compares the samples with each other, and checks them.
 """

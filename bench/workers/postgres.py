@@ -34,15 +34,27 @@ def programs() -> Path | None:
     return None if program is None else Path(program).resolve().parent
 
 
+def _required_programs() -> Path:
+    found = programs()
+    if found is None:
+        raise BenchError("this benchmark needs PostgreSQL: apt-get install postgresql")
+    return found
+
+
+def version() -> str:
+    """Return the server's version, such as "15.8". Raises BenchError if it is not installed."""
+    # The output begins with "postgres (PostgreSQL) 15.8".
+    output = subprocess.check_output([_required_programs() / "postgres", "--version"], text=True)
+    return output.split()[2]
+
+
 @contextmanager
 def serving(folder: Path, *settings: str) -> Iterator[Server]:
     """Run a new server with its data below `folder`, and settings as `name=value`.
 
     Raises BenchError.
     """
-    found = programs()
-    if found is None:
-        raise BenchError("this benchmark needs PostgreSQL: apt-get install postgresql")
+    found = _required_programs()
     data = folder / "postgres"
     data.mkdir()
     as_user: list[str] = []

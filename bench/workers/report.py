@@ -1,22 +1,16 @@
-"""Compares the samples with each other and with the goals."""
+"""Compares the samples with each other, and checks them."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-from bench.errors import BenchError
-from bench.report.pages import markdown, put
-from bench.report.results import OURS, Figure, Sample
+from bench.report.results import OURS, Figure, Part, PartTable, Sample, Scope
 from bench.report.tables import Grid, compare, number
-from bench.report.terminal import console, table
-from bench.workers.measure import DBOS, DUE, FULL, WAITING, Value, measure
+from bench.workers.measure import DBOS, DUE, FULL, TINY, WAITING, Value, measure
 from bench.workers.meter import Times
 
-SECTION: Final = "workers"
-"""The name of the table in a page of the manual."""
 MAX_GROWTH: Final = 1.25
 """Factor by which a run may cost more beside the largest backlog. It allows for noise."""
 
@@ -34,7 +28,7 @@ def _cost(times: Times) -> float:
 
 def _figure(values: Sequence[Value], case: Case, quantity: Callable[[Times], float]) -> Figure:
     samples = [Sample(quantity(value.times)) for value in values if value[:3] == case]
-    return Figure(SECTION, case[0], case[2], "", quantity is _rate, samples)
+    return Figure("workers", case[0], case[2], "", quantity is _rate, samples)
 
 
 def grid(values: Sequence[Value]) -> Grid:
@@ -59,8 +53,8 @@ def grid(values: Sequence[Value]) -> Grid:
     return Grid(["backlog", "system", *heads], rows)
 
 
-def goals(values: Sequence[Value]) -> Iterator[tuple[str, bool]]:
-    """Yield each goal with its figures, and whether it is met."""
+def checks(values: Sequence[Value]) -> Iterator[tuple[str, bool]]:
+    """Yield each check with its figures, and whether it has passed."""
     backlogs = sorted({value.backlog for value in values})
     for state in DUE, WAITING:
         small = _figure(values, (state, backlogs[0], OURS), _cost)
@@ -70,21 +64,10 @@ def goals(values: Sequence[Value]) -> Iterator[tuple[str, bool]]:
         yield f"{text} ({growth.range})", large.value <= MAX_GROWTH * small.value
 
 
-def run(data: Path, page: Path | None, say: Callable[[str], None]) -> int:
-    """Measure, print the table, and write it into `page`. Return 1 if a goal is missed.
-
-    Raises:
-        BenchError: DBOS or PostgreSQL is not installed, or a measurement failed.
-    """
-    if find_spec("dbos") is None:
-        install = ".venv/bin/python -m pip install -c cluster/pins/external.txt dbos"
-        raise BenchError(f"--workers needs DBOS: {install}")
-    values = measure(FULL, data, say, with_dbos=True)
-    shown = grid(values)
-    table("a saga's worker beside DBOS", shown, 2, console())
-    verdicts = dict(goals(values))
-    for goal, is_met in verdicts.items():
-        print(f"{'met' if is_met else 'MISSED':<6}  {goal}")
-    if page is not None:
-        put(page, lambda name: markdown(shown, 2) if name == SECTION else None)
-    return int(not all(verdicts.values()))
+def run(scope: Scope, data: Path, say: Callable[[str], None]) -> Part:
+    """Measure both workers. Raises BenchError."""
+    values = measure(TINY if scope == "tiny" else FULL, data, say, with_dbos=True)
+    smallest = min(value.backlog for value in values)
+    ours, theirs = (_figure(values, (DUE, smallest, system), _rate) for system in (OURS, DBOS))
+    table = PartTable("a saga's worker beside DBOS", *grid(values), words=2)
+    return Part([table], dict(checks(values)), headline=(ours, theirs))

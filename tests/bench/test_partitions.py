@@ -1,4 +1,4 @@
-"""The benchmark of partitions computes shares correctly, and notices each missed goal."""
+"""The benchmark of partitions computes shares correctly, and notices each wrong result."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from bench import parts
 from bench.main import main
 from bench.scenarios.partitions import cases, report
 from bench.scenarios.partitions.cases import PARTITIONS, Value
@@ -23,7 +24,8 @@ GOOD = {
     (cases.STALL, PARTITIONS): 100,
     (cases.ELECTIONS, PARTITIONS): 0,
 }
-"""Figures that just meet the goals."""
+"""Figures that just pass the checks."""
+CHECKED = (cases.EXCESS, cases.MOVED, cases.NEEDLESS, cases.STALL, cases.ELECTIONS)
 
 
 def test_shares_and_moves_follow_from_the_points() -> None:
@@ -35,7 +37,7 @@ def test_shares_and_moves_follow_from_the_points() -> None:
 
 
 @pytest.mark.parametrize("worse", [None, *cases.QUANTITIES])
-def test_a_missed_goal_fails_the_run_and_the_page_gets_the_table(
+def test_only_a_wrong_result_fails_the_run_and_the_page_gets_the_table(
     worse: str | None,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -45,10 +47,18 @@ def test_a_missed_goal_fails_the_run_and_the_page_gets_the_table(
     if worse is not None:
         values[worse, PARTITIONS] += -0.1 if worse == cases.LOOKUPS else 0.1
     figures = report.collect(Value(*key, value) for key, value in values.items())
-    monkeypatch.setattr(report, "find_spec", lambda _: True)
-    monkeypatch.setattr(report, "measure", lambda *_: figures)
+    monkeypatch.setattr(parts, "find_spec", lambda _: True)
+    monkeypatch.setattr(report, "measure", lambda *_, **__: figures)
     page = tmp_path / "page.md"
     page.write_text("<!-- bench: partitions -->\n<!-- /bench -->\n", encoding="utf-8")
     status = main(["--partitions", "--report", str(page)])
-    assert status == capsys.readouterr().out.count("MISSED") == (worse is not None)
-    assert "| uhashring | 100 |  | 2.0 |" in page.read_text(encoding="utf-8")
+    assert status == capsys.readouterr().out.count("FAILED") == (worse in CHECKED)
+    written = page.read_text(encoding="utf-8")
+    assert "| uhashring | 100 | 2.0 |" in written
+    assert [each for each in cases.QUANTITIES if each in written] == [cases.EXCESS, cases.LOOKUPS]
+
+
+def test_the_manual_needs_no_nodes_and_real_shares_pass(tmp_path: Path) -> None:
+    figures = report.measure(cases.TINY, tmp_path, print, only_published=True)
+    assert list(dict(report.checks(figures, cases.TINY)).values()) == [True, True]
+    assert list(tmp_path.iterdir()) == []

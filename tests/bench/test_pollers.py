@@ -1,4 +1,4 @@
-"""The benchmark of pollers runs real workers, and notices each missed goal."""
+"""The benchmark of pollers runs real workers, and notices each regression."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from bench import parts
 from bench.main import main
 from bench.pollers import measure, report
 from bench.pollers.measure import FULL, TINY, Deployment, Steady
@@ -52,7 +53,7 @@ def test_only_rounds_of_one_key_in_two_workers_overlap() -> None:
         ({}, {"moves": 0}, "none of 18 keys"),
     ],
 )
-def test_a_missed_goal_fails_the_run_and_the_page_gets_the_tables(
+def test_a_regression_fails_the_run_and_the_page_gets_the_table(
     window: dict[str, Any],
     deployment: dict[str, Any],
     missed: str | None,
@@ -63,16 +64,16 @@ def test_a_missed_goal_fails_the_run_and_the_page_gets_the_tables(
     small = Steady(FULL.small, 10, 1_000, 1, 1, threads=20, sockets=15, connections=30, requests=6)
     windows = [small._replace(load=FULL.idle), small, small._replace(load=FULL.large, **window)]
     deployed = Deployment(FULL.deployed[0], 500, failed=0, moves=9, overlaps=0)
-    monkeypatch.setattr(report, "find_spec", lambda _: True)
+    monkeypatch.setattr(parts, "find_spec", lambda _: True)
     monkeypatch.setattr(report, "measure", lambda *_: (windows, [deployed._replace(**deployment)]))
     page = tmp_path / "page.md"
     page.write_text("<!-- bench: pollers -->\n<!-- /bench -->\n", encoding="utf-8")
     status = main(["--pollers", "--report", str(page)])
     printed = capsys.readouterr().out
-    assert status == printed.count("MISSED") == printed.count(f"MISSED  {missed}") == bool(missed)
+    assert status == printed.count("FAILED") == printed.count(f"FAILED  {missed}") == bool(missed)
     written = page.read_text(encoding="utf-8")
     assert "| 2,000 | 0 s | 100 | 1.0 | 1.0 | 20 | 15 | 30 | 6 |" in written
-    assert "| 18 | 0.5 s | 500 |" in written
+    assert ["18", "0.5", "s", "500"] in [line.split()[:4] for line in printed.splitlines()]
 
 
 @pytest.fixture

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from pathlib import Path
 
@@ -11,9 +12,10 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 from bench.main import MANUAL, main
+from bench.parts import PARTS
 from bench.report import manual
 from bench.report.changes import changes
-from bench.report.results import OURS, Figure, Results, Sample, write
+from bench.report.results import OURS, Figure, Part, PartTable, Results, Sample, write
 from bench.report.tables import UNCLEAR, compare, grid, number, remarks
 from bench.scenarios import ALL, Selected
 from cluster.environment import ROOT
@@ -114,7 +116,11 @@ def manual_run() -> Results:
                     ]
                     kind = (scenario.unit, scenario.more_is_better)
                     figures.append(Figure(name, case.label, system, *kind, samples))
-    return results(*figures)
+    run = results(*figures)
+    headline = figure(OURS, 880, 900, 860), figure("DBOS", 350, 360, 340)
+    for name in PARTS:
+        run.parts[name] = Part([PartTable(name, [name], [["new"]], words=1)], {}, headline)
+    return run
 
 
 def report(page: Path, run: Results) -> str:
@@ -126,7 +132,11 @@ def report(page: Path, run: Results) -> str:
 
 def test_a_manual_run_fills_the_performance_page(tmp_path: Path) -> None:
     page = Path(shutil.copy(ROOT / "docs" / "internals/performance.md", tmp_path))
+    emptied = re.sub(r"(<!-- bench: .*\n)(?s:.*?)(?=<!-- /b)", r"\1old\n", page.read_text())
+    page.write_text(emptied)
     text = report(page, manual_run())
+    assert "\nold\n" not in text
+    assert text.count("| new |") == len(PARTS)
     assert manual.MISSING not in text
     assert "3 rounds" in text
     tables = [table for name, table in manual.TABLES.items() if f"bench: {name} " in text]
@@ -147,17 +157,13 @@ def test_a_manual_run_has_every_row(table: str) -> None:
     assert [row for row in rows if manual.MISSING in row] == []
 
 
-def test_a_table_shows_processor_time_and_a_rejection_in_any_round() -> None:
+def test_the_table_of_keys_shows_processor_time() -> None:
     ours, theirs = (
-        figure(system, 9, 9, 9, scenario="connections", case="leader, 63", cpu=cpu)
+        figure(system, 9, 9, 9, scenario="keys", case="put, leader, native : gRPC", cpu=cpu)
         for system, cpu in ((OURS, 200), ("etcd", 600))
     )
-    for refused, shown in (((0, 0, 0), "none"), ((0, 0.0001, 0), "0.010%")):
-        pairs = zip(ours.samples, refused, strict=True)
-        ours.samples[:] = [structs.replace(one, refused=share) for one, share in pairs]
-        row = first_row(results(ours, theirs), "etcd_connections")
-        assert (row["raftcoord CPU µs"], row["etcd CPU µs"]) == ("200", "600")
-        assert row["raftcoord rejected"] == shown
+    row = first_row(results(ours, theirs), "etcd_keys")
+    assert (row["raftcoord CPU µs"], row["etcd CPU µs"]) == ("200", "600")
 
 
 def test_a_contended_lock_is_compared_by_handovers_and_the_longest_wait() -> None:
@@ -178,20 +184,31 @@ def test_the_readme_shows_rates_both_failovers_and_the_rounds(tmp_path: Path) ->
     page.write_text("kept\n<!-- bench: brief -->\nold\n<!-- /bench -->\n", encoding="ascii")
     run = manual_run()
     text = report(page, run)
-    assert text.count("| 310 | etcd: 100 | 3.1 |") == 3
+    assert text.count("| 310 | etcd: 100 | 3.1 |") == 2
+    assert "| 880 | DBOS: 350 | 2.5 |" in text
     assert f"one Python thread | 310 | Redis: 200 | 1.6 ({UNCLEAR}) |" in text
     assert text.count("310 s") == text.count("100 s") == 2
     assert "3 rounds" in text
     assert text.startswith("kept\n")
     assert "\nold\n" not in text
 
+    run.parts.clear()
     run.figures = [one for one in run.figures if one.scenario != "keys"]
     for one in run.figures:
         if (one.scenario, one.system) == ("production", "etcd"):
             one.samples[:] = [Sample(400), Sample(200)]
     text = report(page, run)
     assert (text.count(manual.MISSING), text.count(UNCLEAR)) == (2, 2)
-    assert "2 to 3 rounds" in text
+    assert "2–3 rounds" in text
+
+
+def test_the_chinese_page_gets_the_figures_of_the_readme(tmp_path: Path) -> None:
+    figures = []
+    for section in "brief", "brief_zh":
+        page = tmp_path / f"{section}.md"
+        page.write_text(f"<!-- bench: {section} -->\n<!-- /bench -->\n", encoding="ascii")
+        figures.append(re.findall(r"\d[\d.]*", report(page, manual_run())))
+    assert figures[0] == figures[1] != []
 
 
 def test_only_changes_beyond_the_spread_count(

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from bench import folders
+from bench import folders, parts
 from bench.errors import BenchError
 from bench.folders import data_folder
 from bench.machine_info import in_memory
 from bench.main import main
-from bench.report.results import OURS, Sample, read
+from bench.report.results import OURS, Part, PartTable, Results, Sample, read
 from bench.scenarios import ALL, Case, Plan, Scenario
 from bench.systems import KINDS
 from tests.bench.fake_cluster import FakeCluster, alive
@@ -117,3 +117,57 @@ def test_a_manual_run_does_not_start_without_a_system(
     monkeypatch.setattr(KINDS["etcd"], "installed", lambda: False)
     assert main(["--manual", "--against", "etcd", "--data", str(tmp_path)]) == 1
     assert "apt-get install etcd-server" in capsys.readouterr().err
+
+
+def replace_parts(monkeypatch: pytest.MonkeyPatch, run: Callable[..., Part]) -> None:
+    monkeypatch.setattr(parts, "versions", lambda name: {name: f"{name} 1"})
+    for name, benchmark in parts.PARTS.items():
+        monkeypatch.setitem(parts.PARTS, name, benchmark._replace(run=run))
+
+
+@pytest.mark.usefixtures("fake_nodes")
+def test_a_run_is_saved_after_each_part_and_continues_after_a_failed_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    saved: list[Results] = []
+
+    def run(*_: object) -> Part:
+        saved.append(read(tmp_path / "last.json"))
+        if len(saved) == 2:
+            raise BenchError("the database is gone")
+        return Part([PartTable("title", ["head"], [["new"]], 1)], {"all is well": len(saved) < 3})
+
+    replace_parts(monkeypatch, run)
+    monkeypatch.setitem(ALL, "locks", Failing(1))
+    page = tmp_path / "page.md"
+    page.write_text("".join(f"<!-- bench: {it} -->\nold\n<!-- /bench -->\n" for it in parts.PARTS))
+    only = ["--only", "locks,workers,transfers,pollers", "--repeat", "1", "--report", str(page)]
+    assert main(["--against", OURS, *only, "--data", str(tmp_path)]) == 1
+    assert [list(each.parts) for each in saved] == [[], ["workers"], ["workers"]]
+    assert all(each.figures and "rest" in each.skipped for each in saved)
+    found = read(tmp_path / "last.json")
+    assert found.skipped == {}
+    assert list(found.errors) == [
+        "transfers: the database is gone",
+        "pollers: failed to confirm that all is well",
+    ]
+    assert [page.read_text().count(text) for text in ("new", "not measured", "old")] == [2, 1, 1]
+
+
+@pytest.mark.usefixtures("fake_nodes")
+def test_a_manual_run_includes_every_part(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    replace_parts(monkeypatch, lambda scope, *_: Part([], {scope: True}))
+    monkeypatch.setattr("bench.main.measure", lambda *_: None)
+    assert main(["--manual", "--against", OURS, "--data", str(tmp_path)]) == 0
+    found = read(tmp_path / "last.json")
+    assert found.parts == dict.fromkeys(parts.PARTS, Part([], {"manual": True}))
+
+
+@pytest.mark.usefixtures("fake_nodes")
+def test_a_manual_run_does_not_start_without_a_package(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(parts, "find_spec", lambda _: None)
+    assert main(["--manual", "--against", OURS, "--data", str(tmp_path)]) == 1
+    assert "workers needs dbos" in capsys.readouterr().err
+    assert list(tmp_path.iterdir()) == []

@@ -66,7 +66,7 @@ def test_pairs_during_other_work_are_left_out_if_there_are_quiet_ones() -> None:
     assert row[2:] == ["100", "250", "2.5", "2.0 to 3.0", "better", "2 of 3"]
     old.samples[:] = [structs.replace(sample, others=0.5) for sample in old.samples]
     row, _ = comparison(results(old, new), "abc1234").rows
-    assert row[2:] == ["100", "300", "3.00", "2.00 to 9.00", "better", "3 of 3"]
+    assert row[2:] == ["100", "300", "3.0", "2.0 to 9.0", "better", "3 of 3"]
 
 
 @pytest.mark.slow

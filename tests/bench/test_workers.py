@@ -11,6 +11,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from bench import parts
 from bench.main import main
 from bench.report.results import OURS
 from bench.workers import measure, report
@@ -50,12 +51,12 @@ def test_a_growing_cost_fails_the_run_and_the_page_gets_the_table(
         larger = Times(0.01, 0.003, 0.0021 if state == growing else 0.0019)
         values += 3 * [Value(state, 10, OURS, Times(0.01, 0.003, 0.001))]
         values += 3 * [Value(state, 100, OURS, larger)]
-    monkeypatch.setattr(report, "find_spec", lambda _: True)
+    monkeypatch.setattr(parts, "find_spec", lambda _: True)
     monkeypatch.setattr(report, "measure", lambda *_, **__: values)
     page = tmp_path / "page.md"
     page.write_text("<!-- bench: workers -->\n<!-- /bench -->\n", encoding="utf-8")
     status = main(["--workers", "--report", str(page)])
-    assert status == capsys.readouterr().out.count("MISSED") == (growing is not None)
+    assert status == capsys.readouterr().out.count("FAILED") == (growing is not None)
     row = "| 10 due | DBOS | 50 | 2.0 (1.0 to 4.0) | 6.0 | 2.0 | 0.50 (0.50 to 0.50) |"
     assert row in page.read_text(encoding="utf-8")
 

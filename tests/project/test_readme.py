@@ -95,11 +95,27 @@ def test_readme_saga_undoes_its_first_step(node: int) -> None:
     assert run_example(SAGA, node) == ["booked a room in Oslo", "cancelled the room"]
 
 
-def test_readme_quotes_the_measured_rates_of_etcd_clients() -> None:
+def speeds(page: str) -> list[tuple[str, str]]:
+    """Return raftcoord's rate and the other system's from each row of a page's table of speed."""
+    text = (ROOT / page).read_text(encoding="utf-8")
+    return re.findall(r"\| ([\d,.]+) \| (?:etcd|Redis|DBOS): ([\d,.]+) \|", text)
+
+
+def test_readme_quotes_the_measured_rates_and_one_that_we_lose() -> None:
     page = (ROOT / "docs/internals/performance.md").read_text()
-    (gets,) = re.findall(r"get, leader, gRPC : gRPC \| ([\d,]+)\S* \| ([\d,]+)", page)
-    readme = (ROOT / "README.md").read_text()
-    assert re.findall(r"gRPC clients \| ([\d,]+) \| etcd: ([\d,]+)", readme) == [gets]
+
+    def cells(row: str, count: int) -> tuple[str, ...]:
+        return re.search(rf"\| {row}" + count * r" \| ([\d,.]+)~?", page).groups()
+
+    sagas = cells(r"1,000 due \| raftcoord", 1) + cells(r"1,000 due \| DBOS", 1)
+    measured = [cells("production, 64", 2), cells("get, native", 2), sagas, cells("1 thread", 2)]
+    assert speeds("README.md") == measured
+    rates = [[float(cell.replace(",", "")) for cell in row] for row in measured]
+    assert any(ours < theirs for ours, theirs in rates)
+
+
+def test_chinese_page_quotes_the_rates_of_the_readme() -> None:
+    assert speeds("docs/zh.md") == speeds("README.md")
 
 
 def test_simple_example_needs_only_the_standard_library(node: int) -> None:

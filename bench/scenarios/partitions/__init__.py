@@ -5,5 +5,5 @@
 - `costs`: the processor time of a lookup and of a join, and the memory budget.
 - `machine`: a state machine with one ring, for those two.
 - `expiry`: the stalls and elections of real nodes when all members expire together.
-- `report`: takes the samples, and compares them with each other and with the goals.
+- `report`: takes the samples, and compares them with each other, and checks them.
 """

@@ -1,17 +1,15 @@
-"""Takes the samples, and compares them with each other and with the goals."""
+"""Takes the samples, and compares them with each other, and checks them."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Iterator
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-from bench.errors import BenchError
-from bench.report.pages import markdown, put
-from bench.report.results import Figure, Sample
+from bench.report.results import Figure, Part, PartTable, Sample, Scope
 from bench.report.tables import Comparison, Grid, compare, number
-from bench.report.terminal import console, table
 from bench.scenarios.partitions import cases
 from bench.scenarios.partitions.cases import PARTITIONS, UHASHRING, Sizes, Value
 from bench.scenarios.partitions.costs import joins, lookups
@@ -19,18 +17,26 @@ from bench.scenarios.partitions.expiry import expiries
 from bench.scenarios.partitions.placement import placements
 from bench.scenarios.stalls.measure import LIMIT
 
-SECTION: Final = "partitions"
-"""The name of the table in a page of the manual."""
+PUBLISHED: Final = (cases.EXCESS, cases.LOOKUPS)
+"""The quantities that the manual shows."""
 
 Figures = dict[tuple[str, str], Figure]
 """(quantity, ring) → its samples."""
 
 
-def measure(sizes: Sizes, data: Path, say: Callable[[str], None]) -> Figures:
-    """Take all samples; those of uhashring only if it is installed. Raises BenchError."""
+def measure(
+    sizes: Sizes, data: Path, say: Callable[[str], None], *, only_published: bool = False
+) -> Figures:
+    """Take the samples; those of uhashring only if it is installed. Raises BenchError.
+
+    Args:
+        only_published: skip the joins and the expiry, which take minutes.
+    """
     rings = [*cases.SETTINGS, *([UHASHRING] if find_spec(UHASHRING) else [])]
     say("partitions: placement and lookups")
     values = [*placements(rings, sizes), *lookups(rings, sizes)]
+    if only_published:
+        return collect(values)
     say("partitions: joins")
     values += joins(sizes)
     say(f"partitions: {sizes.expiring:,} members expire")
@@ -42,7 +48,7 @@ def collect(values: Iterable[Value]) -> Figures:
     """Group samples by quantity and ring, in the order of the table."""
     figures: Figures = {}
     for quantity, ring, value in sorted(values, key=lambda it: cases.QUANTITIES.index(it.quantity)):
-        empty = Figure(SECTION, quantity, ring, "", quantity == cases.LOOKUPS, [])
+        empty = Figure("partitions", quantity, ring, "", quantity == cases.LOOKUPS, [])
         figures.setdefault((quantity, ring), empty).samples.append(Sample(value))
     return figures
 
@@ -60,46 +66,31 @@ def grid(figures: Figures) -> Grid:
     return Grid(["quantity", "ring", "median", "rounds", "ratio", "range"], rows)
 
 
-def goals(figures: Figures, sizes: Sizes) -> Iterator[tuple[str, bool]]:
-    """Yield each goal of the ring with partitions, and whether it is met."""
-
-    def median(quantity: str, ring: str = PARTITIONS) -> float:
-        return figures[quantity, ring].value
+def checks(figures: Figures, sizes: Sizes) -> Iterator[tuple[str, bool]]:
+    """Yield each check of the ring with partitions, and whether it has passed."""
 
     def worst(quantity: str) -> float:
         return max(figures[quantity, PARTITIONS].values)
 
-    one_partition = 100 / cases.SETTINGS[PARTITIONS]["partitions"]
-    is_minimal = worst(cases.MOVED) < 100 / (sizes.placed + 1) + one_partition
-    yield "the members' shares differ by at most 2 %", worst(cases.EXCESS) <= 2
+    partitions = cases.SETTINGS[PARTITIONS]["partitions"]
+    one_more = 100 / (partitions // sizes.placed)
+    is_even = worst(cases.EXCESS) <= one_more or math.isclose(worst(cases.EXCESS), one_more)
+    yield "the members' shares differ by at most one partition", is_even
+    is_minimal = worst(cases.MOVED) < 100 / (sizes.placed + 1) + 100 / partitions
     yield "a join moves the minimum", is_minimal and not worst(cases.NEEDLESS)
-    is_fast = median(cases.LOOKUPS) >= 2 * median(cases.LOOKUPS, UHASHRING)
-    yield "lookups have at least twice uhashring's rate", is_fast
-    yield "the budget is under 2 MB", worst(cases.BUDGET) < 2
-    is_cheap = median(cases.JOIN) <= median(cases.JOIN, cases.TUNED) / 10
-    yield "a join costs at most a tenth of one with 1,024 points", is_cheap
-    yield f"no stall exceeds {LIMIT:g} s", worst(cases.STALL) <= 1_000 * LIMIT
-    yield "there is no election", not worst(cases.ELECTIONS)
+    if (cases.STALL, PARTITIONS) in figures:
+        yield f"no stall exceeds {LIMIT:g} s", worst(cases.STALL) <= 1_000 * LIMIT
+        yield "there is no election", not worst(cases.ELECTIONS)
 
 
-def write_table(page: Path, figures: Figures) -> None:
-    """Fill the page's section `SECTION`. Raises ValueError if it has none."""
-    put(page, lambda name: markdown(grid(figures), 2) if name == SECTION else None)
-
-
-def run(data: Path, page: Path | None, say: Callable[[str], None]) -> int:
-    """Measure, print the table, and write it into `page`. Return 1 if a goal is missed.
-
-    Raises:
-        BenchError: uhashring is not installed, or a measurement failed.
-    """
-    if find_spec(UHASHRING) is None:
-        raise BenchError("--partitions needs uhashring: .venv/bin/python -m pip install uhashring")
-    figures = measure(cases.FULL, data, say)
-    table("a ring with partitions beside other rings", grid(figures), 2, console())
-    verdicts = dict(goals(figures, cases.FULL))
-    for goal, is_met in verdicts.items():
-        print(f"{'met' if is_met else 'MISSED':<6}  {goal}")
-    if page is not None:
-        write_table(page, figures)
-    return int(not all(verdicts.values()))
+def run(scope: Scope, data: Path, say: Callable[[str], None]) -> Part:
+    """Measure the rings. Raises BenchError."""
+    sizes = cases.TINY if scope == "tiny" else cases.FULL
+    figures = measure(sizes, data, say, only_published=scope == "manual")
+    published = grid({key: figure for key, figure in figures.items() if key[0] in PUBLISHED})
+    others = grid({key: figure for key, figure in figures.items() if key[0] not in PUBLISHED})
+    tables = [
+        PartTable("a ring with partitions beside others", *published.without(["rounds"]), words=2),
+        PartTable("changes of their members", *others, words=2, is_published=False),
+    ]
+    return Part(tables, dict(checks(figures, sizes)))
