@@ -52,6 +52,11 @@ def test_low_goodput_and_slow_keepalives_are_no_errors() -> None:
     assert losses(structs.replace(GOOD, of_capacity=0.01, keepalive_p99=2_900)) == {}
 
 
+def test_beside_impatient_callers_only_a_kept_connection_must_keep_its_lease() -> None:
+    assert losses(structs.replace(GOOD, lost_new=1), callers_reconnect=True) == {}
+    assert losses(structs.replace(GOOD, lost_kept=1), callers_reconnect=True) != {}
+
+
 @pytest.mark.parametrize("keeps_connection", [True, False])
 @pytest.mark.parametrize(
     ("responses", "latencies", "lost"),
@@ -159,7 +164,9 @@ def test_a_real_run_measures_each_system_and_fails_only_for_our_losses(
 ) -> None:
     """Leases outlast this run; `tests/chaos/simulation/test_overload.py` checks short ones."""
     monkeypatch.setattr(overload, "LOADS", {"small": Load(200, factor=3)})
-    monkeypatch.setattr(overload, "losses", lambda sample: {**losses(sample), "invented loss": 1})
+    monkeypatch.setattr(
+        overload, "losses", lambda sample, **_: {**losses(sample), "invented loss": 1}
+    )
     monkeypatch.setattr(overload, "TTL", 60)
     monkeypatch.setattr(overload, "WARMUP", 0.1)
     monkeypatch.setattr(folders, "in_memory", lambda kind: False)
