@@ -149,6 +149,29 @@ def test_saga_refunds_a_payment_whose_responses_are_lost(cluster: MemoryCluster)
     assert stock_and_payments() == [5, "refunded", "refunded"]
 
 
+IRREVERSIBLE_STEP = """
+from checkout import checkout
+
+@checkout.step
+def hand_over(message):
+    raise TimeoutError
+
+@hand_over.undo
+def check_with_courier(message):
+    raise RuntimeError("the parcel has left")
+"""
+
+
+@pytest.mark.usefixtures("saga_modules")
+def test_saga_refunds_nothing_while_the_undo_of_its_last_step_fails(cluster: MemoryCluster) -> None:
+    Path("checkout.py").write_text(CHECKOUT.replace('"checkout")', '"checkout", undo="in_order")'))
+    run(IRREVERSIBLE_STEP + PLACE_ORDERS + WORK, cluster)
+    cluster.advance(3_601)
+    assert run(IRREVERSIBLE_STEP + WORK + PLACE_ORDERS, cluster) == ["pending declined"]
+    assert stock_and_payments() == [4, "charged", "refunded"]
+    assert len(unfinished(cluster.address)) == 1
+
+
 @pytest.mark.usefixtures("saga_modules")
 def test_saga_refuses_to_oversell(cluster: MemoryCluster) -> None:
     Path("orders.py").write_text(ORDERS.replace("5 as pieces", "1 as pieces"))

@@ -124,7 +124,8 @@ async def run_and_prepare(
         remedy = "Retry it" if cause is None else f"{cause}. Otherwise, retry"
         text = (
             f"transaction {number} timed out in a database and was aborted. {remedy}. To prevent"
-            " deadlocks, use the databases and their rows in the same order everywhere"
+            " deadlocks, use the databases and their rows in the same order everywhere. So that a"
+            " frozen client cannot block others, let the database end idle transactions"
         )
         raise TransactionDecided(
             text, id=number, state="aborted", decision="abort", reason="timeout"
