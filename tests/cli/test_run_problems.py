@@ -62,6 +62,23 @@ def test_run_behind_a_backlog_is_not_marked(cli: Cli, client: Client) -> None:
     assert listed(cli, "--problem", "any") == []
 
 
+def test_run_in_a_long_backoff_waits_for_a_worker_from_its_first_retry(
+    cli: Cli, client: Client
+) -> None:
+    def marks_after(seconds: int) -> list[str]:
+        cli.here.advance(seconds)
+        return cli.json("tx", "ls")[0]["problems"]
+
+    run = Run(client, "1", retry_interval=10 * TOO_LONG, max_retry_interval=10 * TOO_LONG)
+    for _ in range(2):
+        run.fail("a")
+        assert marks_after(TOO_LONG) == ["failing"]
+        run.send("retry")
+        assert marks_after(TOO_LONG - 10) == ["failing"]
+        run.send("retry")
+        assert marks_after(10) == ["failing", "unattended"]
+
+
 def test_list_waits_for_a_scan_that_health_does_not_wait_for(
     cli: Cli, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from raftcoord.commands import RUN_CLAIMS
 from raftcoord.machine.events import Event, LockReleased
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.machine import PRIORITY_GRACE, Machine
@@ -54,6 +55,7 @@ class _Times:
         changed: its last vote, decision, acknowledgement or release.
         advanced: the last end of a step or an undo that succeeded or refused.
         due: when it had become due for its current holder.
+        retried: the first request to retry it after a failure.
         deaths: holders that have lost its lock without a release, since a function last ended.
         first_death: the first of those.
         holders: the grants of its lock so far; None if this node has not applied all its entries.
@@ -68,6 +70,7 @@ class _Times:
     changed: int
     advanced: int
     due: int
+    retried: int
     deaths: int = 0
     first_death: int = 0
     holders: int | None = None
@@ -147,6 +150,8 @@ class SagaRuns:
         times.idle_holders = 0
         if event.kind == "transaction.due":
             times.rests_until = times.grace = 0
+            if self._is_first_retry(number):  # a further one must not hide that no worker came
+                times.retried = self._entry_time()
         else:
             times.changed = self._entry_time()
             if not (event.kind == "transaction.decided" and event.data.reason in _OUTSIDE_ABORTS):
@@ -155,6 +160,11 @@ class SagaRuns:
             if times.deaths < DELAYED_DEATHS:
                 times.rests_until = 0
         self.on_change(number, times.prefixes)
+
+    def _is_first_retry(self, number: int) -> bool:
+        transactions = self._machine.transactions
+        failures = transactions.callbacks.failures.of(number, transactions.table[number].names())
+        return any(failure.retry_requests == 1 for failure in failures.values())
 
     def _lock_changed(self, event: Event) -> None:
         name = event.key
@@ -246,7 +256,7 @@ class SagaRuns:
 
     def due(self, number: int, record: Transaction) -> tuple[int, str]:
         """Return from when a run without a holder is due, and its step that is due first."""
-        ends = {name: self._backoff(number, record, name)[1] for name in self._next(number, record)}
+        ends = {name: self._end_of_backoff(number, record, name) for name in self._next(number, record)}
         step = min(ends, key=ends.__getitem__, default="")
         times = self._times_of(number)
         rested = times.rests_until if times.deaths >= DELAYED_DEATHS else 0
@@ -308,7 +318,7 @@ class SagaRuns:
         if (times := self._times.get(number)) is not None:
             return times
         since = max(self._machine.transactions.progress.table[number].begun, self._complete_since)
-        return _Times([], changed=since, advanced=since, due=since)
+        return _Times([], changed=since, advanced=since, due=since, retried=since)
 
     def _next(self, number: int, record: Transaction) -> list[str]:
         """Return the next step of an undecided run, or the next participants of a decided one."""
@@ -317,6 +327,15 @@ class SagaRuns:
         pending = [one.name for one in record.participants if not one.acked]
         options = self._machine.transactions.progress.options.get(number) or DEFAULTS
         return next_to_apply(pending, record.decision, in_order=options.undo == "in_order")
+
+    def _end_of_backoff(self, number: int, record: Transaction, name: str) -> int:
+        """Return when the backoff of a step or its undo ends, by itself or by a retry; or 0."""
+        _, end = self._backoff(number, record, name)
+        failure = self._machine.transactions.callbacks.failures.table.get((number, name))
+        # Below that level, a retry has no event, so its time is unknown.
+        if failure is not None and failure.retry_requests and self._machine.level >= RUN_CLAIMS:
+            return min(end, self._times_of(number).retried)
+        return end
 
     def _backoff(self, number: int, record: Transaction, name: str) -> tuple[int, int]:
         """Return the last failure of a step or its undo, and the end of its backoff; or zeros."""
