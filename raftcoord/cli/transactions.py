@@ -44,7 +44,7 @@ from raftcoord.errors import (
     printable,
 )
 from raftcoord.saga_hooks import is_hook
-from raftcoord.server.saga_names import saga_infix
+from raftcoord.server.saga_names import saga_of
 
 Record = dict[str, Any]
 """Transaction as returned by the HTTP API."""
@@ -86,7 +86,7 @@ _SAGA = click.option(
     "--saga",
     metavar="NAME",
     callback=_saga_name,
-    help="Only the runs of the Saga with this name, whatever its prefix.",
+    help="Only this Saga's runs: NAME follows the first steps/ in their keys.",
 )
 
 
@@ -375,7 +375,6 @@ def _retry_matching(
         is_named = participant in (None, name)
         return is_failing and is_named and retries.get("url", "").startswith(url or "")
 
-    infix = "" if saga is None else saga_infix(saga)
     retried: set[int] = set()  # a retry can move a transaction to a state that is listed later
     prefixes = narrow(client, "transactions", prefix or "", "write")
     for wanted, one in product((state,) if state else _UNFINISHED, prefixes):
@@ -384,7 +383,7 @@ def _retry_matching(
                 record["id"]
                 for record in page
                 if record["id"] not in retried
-                and infix in record.get("key", "")
+                and saga in (None, saga_of(record.get("key", "")))
                 and any(
                     matches(name, _retries(part)) for name, part in record["participants"].items()
                 )

@@ -21,6 +21,16 @@ def saga_prefixes(key: str) -> list[str]:
     return [key[: match.end(1)] for match in _SAGA.finditer(key)]
 
 
+def saga_of(key: str) -> str | None:
+    """Return the name of the saga of a run's key, or None if it has not that form.
+
+    No record tells where the prefix ends. The first `steps/` counts, because a developer chooses
+    the prefix, whereas the caller's key can be any text, such as the key of another run.
+    """
+    match = _SAGA.search(key)
+    return None if match is None else match[1].removeprefix(MARKER).removesuffix("/")
+
+
 def saga_infix(name: str) -> str:
     """Return the text that the key of each run of a saga contains, whatever its prefix."""
     return f"{MARKER}{name}/"

@@ -121,6 +121,16 @@ def test_retry_selects_by_saga(cli: Cli, client: Client) -> None:
     assert cli.json("tx", "retry", "--saga", "order") == {"retried": 2}
 
 
+def test_saga_is_named_by_the_first_marker_of_a_key(cli: Cli, client: Client) -> None:
+    Run(client, "steps/order/1", saga="steps/refund/").fail("a")
+    Run(client, "order/2", saga="steps/steps/").fail("a")
+    Run(client, "3", saga="eu/steps/order/").fail("a")
+    Run(client, "4", saga="shop-steps/order/").fail("a")
+    for saga, keys in {"refund": ["1"], "steps": ["2"], "order": ["3", "4"]}.items():
+        assert listed(cli, "--saga", saga) == keys
+        assert cli.json("tx", "retry", "--saga", saga) == {"retried": len(keys)}
+
+
 def test_old_node_gives_an_unmarked_list_but_never_an_unfiltered_one(
     cli: Cli, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

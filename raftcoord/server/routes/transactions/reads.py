@@ -34,7 +34,7 @@ from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.transactions.problems import Problems, Wanted
 from raftcoord.server.routes.transactions.views import may_read_transaction, view_of
-from raftcoord.server.saga_names import saga_infix
+from raftcoord.server.saga_names import saga_infix, saga_of
 from raftcoord.server.schemas import transactions as schemas
 
 GUARD_BYTES = 2_048
@@ -137,7 +137,7 @@ class _Runs(queries.Query):
 
     Attributes:
         saga: only the runs of the `Saga` with this name, whatever its prefix: the transactions
-            whose key contains `steps/NAME/`.
+            in whose key NAME follows the first `steps/`.
         problem: only transactions with this problem, or with `any`. It implies `problems`.
         problems: `true` adds the field `problems`. It can lag by a second for every 5,000
             unfinished transactions. Default: false.
@@ -186,6 +186,8 @@ async def list_transactions(context: AppContext, request: Request, params: _List
             infix="" if params.saga is None else saga_infix(params.saga),
             among=among,
         )
+        if params.saga is not None:
+            rows = [row for row in rows if saga_of(row.key or "") == params.saga]
         if problems and params.problem:
             rows = [row for row in rows if problems.matches(params.problem, row)]
         per_guard = GUARD_BYTES if context.machine.access.begun else 0
