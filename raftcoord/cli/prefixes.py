@@ -44,9 +44,15 @@ def narrow(client: Client, kind: str, prefix: str, verb: Verb = "read") -> list[
         verb: what the caller will do with the entries.
 
     Raises:
-        Forbidden: the caller has that verb only for other prefixes.
+        Forbidden: the caller has that verb only for other prefixes, or may only read a part.
     """
     readable = readable_prefixes(client, kind, verb)
+    if not readable and verb != "read":
+        listable = readable_prefixes(client, kind)
+        if listable and not prefix.startswith(tuple(listable)):
+            # The node would reject the list and advise a longer prefix, which does not help.
+            text = f"you may not {verb} any {kind}, only read those with {_either(listable)}"
+            raise Forbidden(f"{text}: ask for the rule `{verb} {kind}`", reason="no-rule")
     if not readable or prefix.startswith(tuple(readable)):
         return [prefix]  # without any rule, the node's error names the missing one
     within = [one for one in readable if one.startswith(prefix)]

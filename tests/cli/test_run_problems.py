@@ -10,13 +10,13 @@ from raftcoord.errors import Malformed
 from raftcoord.machine.transactions import listing
 from raftcoord.server.operations.health import sagas
 from raftcoord.server.routes.transactions import problems
-from tests.cli.fixtures import cli, client
+from tests.cli.fixtures import admin, cli, client, credential_of
 from tests.cli.helpers import Cli, lines
 from tests.server.operations.saga_runs import Run
 from tests.server.operations.sick_runs import TOO_LONG, begin_runs, sick_runs
 from tests.server.operations.stuck_sagas import begin_working_saga, stuck_sagas
 
-__all__ = ["cli", "client"]
+__all__ = ["admin", "cli", "client"]
 
 
 def listed(cli: Cli, *words: str) -> list[str]:
@@ -129,6 +129,20 @@ def test_saga_is_named_by_the_first_marker_of_a_key(cli: Cli, client: Client) ->
     for saga, keys in {"refund": ["1"], "steps": ["2"], "order": ["3", "4"]}.items():
         assert listed(cli, "--saga", saga) == keys
         assert cli.json("tx", "retry", "--saga", saga) == {"retried": len(keys)}
+
+
+def test_retry_works_within_a_narrow_rule_or_names_the_missing_one(
+    cli: Cli, admin: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for saga in "steps/order/", "eu/steps/order/":
+        Run(admin, "1", saga=saga).fail("a")
+    reader = credential_of(admin, "reader", "read transactions steps/order/")
+    writer = credential_of(admin, "writer", "write transactions steps/order/")
+    for words in ["--saga", "order"], ["--all"]:
+        monkeypatch.setenv("RAFTCOORD_CREDENTIAL", reader)
+        assert "ask for the rule `write transactions`" in cli.run("tx", "retry", *words, code=77)
+        monkeypatch.setenv("RAFTCOORD_CREDENTIAL", writer)
+        assert "Retried 1 transaction." in cli.run("tx", "retry", *words)
 
 
 def test_old_node_gives_an_unmarked_list_but_never_an_unfiltered_one(
