@@ -70,6 +70,8 @@ def _poller(poller: _Record) -> str:
 
 
 def _function(run: _Record) -> str:
+    if run["interrupted"]:
+        return f"{run['step']} or its undo"
     is_undo = run["undoing"] and not is_hook(run["step"])
     return f"undo {run['step']}" if is_undo else str(run["step"])
 

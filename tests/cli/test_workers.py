@@ -96,8 +96,29 @@ def test_tables_show_idle_busy_and_polling_workers(cli: Cli, client: Client) -> 
         "polls 1 - 9.9 polling 0 - tenants (40 keys, 3 failing)",
         "",
         "host pid run step running for problem",
-        "old 1 steps/order/1 undo b 5m1s overdue",
+        "old 1 steps/order/1 b or its undo 5m1s overdue",
     ]
+
+
+@pytest.mark.parametrize(
+    ("proof", "shown"), [("ack", "undo a"), ("failure", "undo a"), ("new holder", "undo b")]
+)
+def test_undo_is_named_only_once_the_step_has_ended(
+    cli: Cli, client: Client, proof: str, shown: str
+) -> None:
+    run = Run(client, "1")
+    run.succeed("a")
+    FakeWorker(client, "first", None).take(f"{ORDER}{run.id}")
+    run.send("rollback")
+    assert "steps/order/1 b or its undo" in lines(cli.run("workers"))[-1]
+    if proof == "ack":
+        run.send("acks", participant="b")
+    elif proof == "failure":
+        run.fail("b", "abort")
+    else:
+        cli.here.end_sessions()
+        FakeWorker(client, "second", None).take(f"{ORDER}{run.id}")
+    assert f"steps/order/1 {shown}" in lines(cli.run("workers"))[-1]
 
 
 def test_dead_container_is_silent_beside_its_successor(cli: Cli, client: Client) -> None:

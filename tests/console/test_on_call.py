@@ -29,6 +29,7 @@ CHINESE = {
     "idle": "空闲",
     "silent for": "已失联",
     "overdue": "超时",
+    "a or its undo": "a 或其撤销操作",
     "Key or partition": "键或分区",
     "Find an owner": "查找负责的成员",
 }
@@ -160,12 +161,14 @@ def test_workers_show_what_they_execute(
     saga = f"steps/{HOSTILE}/"
     run = Run(client, "1", saga=saga)
     FakeWorker(client, HOSTILE, [saga], version=HOSTILE).take(f"{saga}{run.id}")
+    run.send("rollback")
     cluster.advance(2 * TOO_LONG)
     FakeWorker(client, "web-2", [saga], pollers=[HOSTILE])
     page = visit(window(locale=locale), cluster, "workers")
     expect(column(page, 2)).to_contain_text([text(locale, "silent for"), text(locale, "idle")])
     expect(column(page, 3)).to_have_text([SHOWN, "9.9"])
     expect(column(page, 5).first).to_contain_text(text(locale, "overdue"))
+    expect(column(page, 5).first).to_contain_text(text(locale, "a or its undo"))
     check_layout(page)
     column(page, 5).get_by_role("link").click()
     expect(page.get_by_role("heading", level=1)).to_have_text(f"steps/{SHOWN}/1")

@@ -480,6 +480,7 @@ export default {
   "worker-silent": "silent for {time}",
   "n-runs": "{n|run|runs}",
   "undo-of": "undo {name}",
+  "step-or-undo": "{name} or its undo",
   "no-workers": "No worker is running. Start one:",
   "own-workers": "These are the workers of your identity. Others need the rule “read sessions”.",
   "workers-text": "A process without a version is an older worker, or a program that calls work or run. It is listed only while it executes a run or has a poller.",

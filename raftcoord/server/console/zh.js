@@ -538,6 +538,7 @@ export default {
   "worker-silent": "已失联 {time}",
   "n-runs": "{n} 个事务",
   "undo-of": "撤销 {name}",
+  "step-or-undo": "{name} 或其撤销操作",
   "no-workers": "没有正在运行的工作进程。启动一个：",
   "own-workers": "这些是您的身份启动的工作进程。查看其他工作进程需要规则“read sessions”。",
   "workers-text": "没有版本的进程是旧版工作进程，或自行调用 work 或 run 的程序；只有在执行事务或运行轮询器时才会列出。",

@@ -64,6 +64,7 @@ class _Times:
         rests_until: no worker gets it earlier.
         idle_holders: holders since a function last ended or failed, including the current one.
         failures: `SagaRuns.failures` at its last release.
+        is_locked_after_decision: this node has applied a grant of its lock since the decision.
     """
 
     prefixes: list[str]
@@ -79,6 +80,7 @@ class _Times:
     rests_until: int = 0
     idle_holders: int = 0
     failures: int = 0
+    is_locked_after_decision: bool = False
 
 
 class Execution(NamedTuple):
@@ -189,6 +191,7 @@ class SagaRuns:
             times.holders += 1
         times.due = min(self.due(number, record)[0], now)
         times.idle_holders += 1
+        times.is_locked_after_decision = record.decision is not None
         if now - times.due >= WAITED and self.grant(number, [prefix]) is not None:
             self._served.pop(prefix, None)
             self._served[prefix] = now
@@ -256,7 +259,9 @@ class SagaRuns:
 
     def due(self, number: int, record: Transaction) -> tuple[int, str]:
         """Return from when a run without a holder is due, and its step that is due first."""
-        ends = {name: self._end_of_backoff(number, record, name) for name in self._next(number, record)}
+        ends = {
+            name: self._end_of_backoff(number, record, name) for name in self._next(number, record)
+        }
         step = min(ends, key=ends.__getitem__, default="")
         times = self._times_of(number)
         rested = times.rests_until if times.deaths >= DELAYED_DEATHS else 0
@@ -302,6 +307,20 @@ class SagaRuns:
         )
         # `work(once=True)` ignores the backoff, so it may execute a step that is not due.
         return Execution(next(due, next(iter(backoffs), "")), began, times.due)
+
+    def interrupted_step(self, number: int, record: Transaction) -> str | None:
+        """Return the step that a locked run's holder may still execute despite an abort, or None.
+
+        The holder reports nothing between the end of that step and the end of its undo.
+        """
+        if record.reason not in _OUTSIDE_ABORTS or self._times_of(number).is_locked_after_decision:
+            return None
+        unvoted = (one for one in record.participants if not one.vote and not is_hook(one.name))
+        step = next(unvoted, None)
+        if step is None or step.acked:
+            return None
+        undo_failed, _ = self._backoff(number, record, step.name)
+        return None if undo_failed else step.name
 
     def repeated_since(self, number: int, record: Transaction) -> int | None:
         """Return since when one holder after another has died in a run's function, or None."""

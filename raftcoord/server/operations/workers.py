@@ -185,11 +185,13 @@ class WorkerScan:
         if not all(map(self._allows, needs)):
             return
         execution = runs.execution(number, record, grant)
+        interrupted = runs.interrupted_step(number, record)
         run: schemas.WorkerRun = {
             "id": number,
             "key": record.key or "",
-            "step": execution.step,
+            "step": interrupted or execution.step,
             "undoing": record.undoing,
+            "interrupted": interrupted is not None,
             "running_for": self._seconds_since(execution.began),
             "overdue": number in self._overdue,
         }

@@ -12,8 +12,9 @@ class WorkerRun(TypedDict):
         id: the id of its transaction.
         key: the key of its transaction.
         step: the step or hook that is running.
-        undoing: the run has aborted, so the worker undoes that step. After a rollback or a timeout,
-            the step itself may still be running.
+        undoing: the run has aborted, so the worker undoes that step, unless it is `interrupted`.
+        interrupted: a rollback or a timeout came during that step. The worker is still in the step,
+            or in its undo; the cluster cannot tell which.
         running_for: seconds for which it has been running, at least.
         overdue: the run has the problem `overdue`.
     """
@@ -22,6 +23,7 @@ class WorkerRun(TypedDict):
     key: str
     step: str
     undoing: bool
+    interrupted: bool
     running_for: float
     overdue: bool
 

@@ -71,9 +71,15 @@ function duties({ sagas, pollers, omitted }) {
   return all.length > 0 && items(all);
 }
 
+function functionOf({ step, undoing, interrupted }) {
+  if (interrupted) return t("step-or-undo", { name: step });
+  return undoing && !hookOf(step) ? t("undo-of", { name: step }) : step;
+}
+
 function executing({ runs, run_count }, read) {
-  const run = ({ id, key, step, undoing, running_for, overdue }) => {
-    const name = undoing && !hookOf(step) ? t("undo-of", { name: step }) : step;
+  const run = (one) => {
+    const { id, key, running_for, overdue } = one;
+    const name = functionOf(one);
     return [
       link("transactions", id, key),
       " ",
