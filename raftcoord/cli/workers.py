@@ -12,6 +12,8 @@ from raftcoord.errors import NotFound, StateError
 from raftcoord.saga_hooks import is_hook
 
 _Record = dict[str, Any]
+_NEEDED = ("locks", "transactions", "rings")
+"""The kinds from which a node derives what a worker does."""
 
 
 @click.command()
@@ -30,6 +32,11 @@ def workers(client: Client, as_json: bool) -> None:
     if "" not in readable_prefixes(client, "sessions"):
         warn("without the rule `read sessions`, this list has only the workers of your identity")
         own = "true"
+    if lacking := [kind for kind in _NEEDED if "" not in readable_prefixes(client, kind)]:
+        warn(
+            f"you may not read all {' or '.join(lacking)}, so this list can lack runs, the status"
+            " of pollers, and workers without a version"
+        )
     try:
         found = pages(client, "workers", own=own)
     except NotFound:
@@ -50,7 +57,16 @@ def _state(worker: _Record) -> str:
         return f"silent for {short_duration(worker['last_seen'])}"
     if worker["run_count"]:
         return "busy"
+    if worker["partial"]:
+        return "unknown"
     return "polling" if any(poller.get("keys") for poller in worker["pollers"]) else "idle"
+
+
+def _run_count(worker: _Record) -> str:
+    count = worker["run_count"]
+    if not worker["partial"]:
+        return str(count)
+    return f"{count} or more" if count else "unknown"
 
 
 def _sagas(worker: _Record) -> list[str]:
@@ -82,7 +98,7 @@ _WORKER_COLUMNS = {
     "name": getter("name"),
     "version": getter("version"),
     "state": _state,
-    "runs": getter("run_count"),
+    "runs": _run_count,
     "sagas": _sagas,
     "pollers": lambda worker: map(_poller, worker["pollers"]),
 }

@@ -12,14 +12,14 @@ from raftcoord.cli.worker import announcement
 from raftcoord.client import Client, Saga
 from raftcoord.client.extensions import each_page, request
 from raftcoord.errors import Forbidden, NotFound
-from tests.cli.fixtures import cli, client
+from tests.cli.fixtures import admin, cli, client, credential_of
 from tests.cli.helpers import Cli, lines
 from tests.cli.workers import workers_in
 from tests.cluster.harness import wait_for
 from tests.server.operations.saga_runs import Run
 from tests.server.operations.sick_runs import TOO_LONG, FakeWorker
 
-__all__ = ["cli", "client"]
+__all__ = ["admin", "cli", "client"]
 ORDER = "steps/order/"
 APP = """
 import asyncio, pathlib
@@ -146,22 +146,14 @@ def test_pages_have_each_worker_once_with_its_longest_runs(cli: Cli, client: Cli
 
 
 def test_caller_sees_only_the_sessions_runs_and_rings_that_it_may_read(
-    cli: Cli, client: Client, monkeypatch: pytest.MonkeyPatch
+    cli: Cli, admin: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def credential_of(name: str, *rules: dict[str, str]) -> str:
-        request(admin, "PUT", f"/v1/roles/{name}", {"rules": rules})
-        request(admin, "PUT", f"/v1/identities/{name}", {"roles": [name]})
-        return request(admin, "POST", f"/v1/identities/{name}/credentials").value["credential"]
-
-    begun = request(client, "POST", "/v1/access:begin", {"identity": "admin"}).value
-    with cli.here.client(credential=begun["credential"]) as admin:
-        shop = {"verb": "write", "kind": "*", "prefix": "shop/"}
-        team = credential_of("team", shop)
-        oncall = credential_of("oncall", shop, {"verb": "read", "kind": "sessions"})
-        shared = FakeWorker(admin, "shared", [])
-        for saga in "shop/steps/order/", "bank/steps/pay/":
-            shared.take(f"{saga}{Run(admin, '1', saga=saga).id}")
-        shared.poll("bank/accounts", keys=1)
+    team = credential_of(admin, "team", "write * shop/")
+    oncall = credential_of(admin, "oncall", "write * shop/", "read sessions")
+    shared = FakeWorker(admin, "shared", [])
+    for saga in "shop/steps/order/", "bank/steps/pay/":
+        shared.take(f"{saga}{Run(admin, '1', saga=saga).id}")
+    shared.poll("bank/accounts", keys=1)
     with cli.here.client(credential=team) as member:
         FakeWorker(member, "own", [], owner="shared")
         with pytest.raises(Forbidden):
@@ -169,11 +161,39 @@ def test_caller_sees_only_the_sessions_runs_and_rings_that_it_may_read(
     monkeypatch.setenv("RAFTCOORD_CREDENTIAL", team)
     output = cli.run("workers")
     assert "only the workers of your identity" in output
-    assert lines(output)[2:] == ["own 1 - 9.9 idle 0 - -"]
+    assert lines(output)[3:] == ["own 1 - 9.9 idle 0 - -"]
     monkeypatch.setenv("RAFTCOORD_CREDENTIAL", oncall)
     output = cli.run("workers")
     assert "shop/steps/order/1" in output
     assert "bank" not in output
+
+
+@pytest.mark.parametrize(
+    ("locks", "transactions", "row"),
+    [
+        (ORDER, ORDER, "busy 1 steps/order/"),
+        (ORDER, "other/", "unknown unknown"),
+        ("other/", ORDER, "unknown unknown"),
+        (ORDER, f"{ORDER}1", "busy 1 or more"),
+    ],
+)
+def test_run_needs_both_rules_and_a_worker_with_hidden_runs_is_not_idle(
+    cli: Cli,
+    admin: Client,
+    monkeypatch: pytest.MonkeyPatch,
+    locks: str,
+    transactions: str,
+    row: str,
+) -> None:
+    FakeWorker(admin, "host", [ORDER]).take(f"{ORDER}{Run(admin, '1').id}")
+    FakeWorker(admin, "polls", [], pollers=["tenants"]).poll("tenants", keys=1)
+    rules = "read sessions", f"read locks {locks}", f"read transactions {transactions}"
+    monkeypatch.setenv("RAFTCOORD_CREDENTIAL", credential_of(admin, "viewer", *rules))
+    output = " ".join(lines(cli.run("workers")))
+    assert f"host 1 - 9.9 {row}" in output
+    assert "polls 1 - 9.9 unknown" in output
+    assert ("steps/order/1" in output) == row.startswith("busy")
+    assert "you may not read all locks or transactions or rings" in output
 
 
 def test_old_node_is_named_as_the_cause(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,5 +1,6 @@
 """Sick runs among 10,000, the page of workers and a ring's search, in a real browser."""
 
+import re
 from collections.abc import Iterator
 from uuid import UUID
 
@@ -10,6 +11,7 @@ from raftcoord.client import Client
 from raftcoord.client.extensions import each_page
 from raftcoord.hashring.partitions import partition_of
 from raftcoord.testing import MemoryCluster
+from tests.cli.fixtures import credential_of
 from tests.console.helpers import HOSTILE, Caller, Open, check_layout, sign_in, visit
 from tests.console.teams_helpers import create_team
 from tests.server.operations.saga_runs import Run
@@ -128,6 +130,24 @@ def test_team_retries_its_own_runs_and_sees_its_own_workers(
     expect(page.locator("#said")).to_have_text("Retried 1 of 1.")
     page.get_by_role("link", name="Workers").click()
     expect(column(page, 1).get_by_role("link")).to_have_text(["shop-host"])
+
+
+@pytest.mark.parametrize(
+    ("kinds", "shown"),
+    [(["transactions"], "Others may be running"), (["transactions", "sessions"], "unknown")],
+)
+def test_workers_page_says_what_the_rules_hide(
+    window: Open, cluster: MemoryCluster, kinds: list[str], shown: str
+) -> None:
+    root = Caller(cluster)("POST", "access:begin", body={"identity": "root"})["credential"]
+    with cluster.client(credential=root) as admin:
+        FakeWorker(admin, "host", ["steps/order/"]).take(f"steps/order/{Run(admin, '1').id}")
+        viewer = credential_of(admin, "viewer", *(f"read {kind}" for kind in kinds))
+    page = visit(window(), cluster, "workers")
+    sign_in(page, viewer)
+    expect(page.locator("main")).to_contain_text(shown)
+    expect(page.locator("main")).to_contain_text("Your rules can hide runs")
+    expect(page.locator("main")).not_to_contain_text(re.compile("idle|start one", re.I))
 
 
 def test_health_links_to_all_overdue_runs(

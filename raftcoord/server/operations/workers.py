@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftcoord.commands import Need, transaction_need
+from raftcoord.commands import Need, name_of_key, transaction_need
 from raftcoord.incremental import Incremental
 from raftcoord.machine.sessions import Session
 from raftcoord.server.gateway.gateway import Gateway
@@ -52,12 +52,14 @@ class Process:
     Attributes:
         first: the session that gives it its id, host and pid.
         last_seen: seconds since the latest renewal of its sessions.
+        is_partial: the caller may not read all the runs and pollers that it can have.
     """
 
     first: Session
     announcement: Announcement | None = None
     last_seen: float = float("inf")
     is_silent: bool = True
+    is_partial: bool = True
     sagas: set[str] = field(default_factory=set)
     pollers: dict[str, schemas.WorkerPoller] = field(default_factory=dict)
     runs: list[schemas.WorkerRun] = field(default_factory=list)
@@ -90,6 +92,7 @@ class Process:
             "concurrency": None if announced is None else announced.concurrency,
             "last_seen": self.last_seen,
             "silent": self.is_silent,
+            "partial": self.is_partial,
             "sagas": sagas,
             "pollers": pollers,
             "omitted": omitted + (0 if announced is None else plausible_count(announced.omitted)),
@@ -120,6 +123,7 @@ class WorkerScan:
         self._identity = identity
         self._allows = allows
         self._overdue = overdue
+        self._may_read_all = self._may_read(sagas=[""], pollers=[""])
         self._processes: dict[int, Process] = {}
         self._by_client: dict[tuple[str, str], Process] = {}
         self._by_place: dict[tuple[Any, ...], Process] = {}
@@ -154,10 +158,23 @@ class WorkerScan:
         if clients and (earlier := self._by_client.get(clients[0])) is not None:
             self._processes.pop(earlier.first.id, None)
         process = self._processes[session.id] = Process(session, announced)
+        process.is_partial = not self._may_read_all and (
+            announced.omitted > 0 or not self._may_read(announced.sagas, announced.pollers)
+        )
         process.sagas.update(announced.sagas)
         process.pollers.update((name, {"name": name}) for name in announced.pollers)
         self._by_client.update(dict.fromkeys(clients, process))
         self._note_renewal(process, session)
+
+    def _may_read(self, sagas: list[str], pollers: list[str]) -> bool:
+        """Return whether the caller may read all runs with these prefixes, and these rings.
+
+        It depends on the rules alone, so it does not reveal whether a hidden run exists.
+        """
+        needs = [Need("read", "rings", name) for name in pollers]
+        for prefix in sagas:
+            needs += Need("read", "locks", prefix), transaction_need("read", name_of_key(prefix))
+        return all(map(self._allows, needs))
 
     def _add_holdings(self, number: int) -> Incremental[None]:
         if (session := self._machine.sessions.live(number)) is None:
@@ -217,7 +234,8 @@ class WorkerScan:
             host, pid = _in_meta(session, "host", str), _in_meta(session, "pid", int)
             place = (session.id,) if None in (host, pid) else (session.identity, host, pid)
             if place not in self._by_place:
-                self._by_place[place] = self._processes.setdefault(session.id, Process(session))
+                found = Process(session, is_partial=not self._may_read_all)
+                self._by_place[place] = self._processes.setdefault(session.id, found)
             process = self._by_place[place]
         self._note_renewal(process, session)
         return process

@@ -60,6 +60,8 @@ class Worker(TypedDict):
         concurrency: its `--concurrency`; null if it has not announced itself.
         last_seen: seconds since it last renewed a session.
         silent: it has missed the renewals of all its sessions, so it is dead, frozen or cut off.
+        partial: the caller may not read all the runs and pollers that it can have, so it may be
+            busy although none is listed.
         sagas: the start of the keys of each of its sagas, such as `steps/order/`.
         pollers: its pollers.
         omitted: the number of further sagas and pollers, which did not fit.
@@ -76,6 +78,7 @@ class Worker(TypedDict):
     concurrency: int | None
     last_seen: float
     silent: bool
+    partial: bool
     sagas: list[str]
     pollers: list[WorkerPoller]
     omitted: int

@@ -12,16 +12,26 @@ import { hookOf } from "./runs.js";
 /** Runs that a worker's row shows. The node sends the longest first. */
 const RUNS = 5;
 
+/** The kinds from which a node derives what a worker does. */
+const NEEDED = ["locks", "transactions", "rings"];
+
+const seesAllWorkers = () => may("read", "sessions");
+const seesAllWork = () => NEEDED.every((kind) => may("read", kind));
+
 export const list = new List("workers", {
   id: ({ id }) => id,
   lines: false,
   concerns: [], // the node scans all sessions for this list, so it only polls
-  query: () => ({ own: may("read", "sessions") ? null : true }),
+  query: () => ({ own: seesAllWorkers() ? null : true }),
   note: () => [
-    state.access && !may("read", "sessions") && h("p", { class: "note" }, t("own-workers")),
+    state.access && !seesAllWorkers() && h("p", { class: "note" }, t("own-workers")),
+    state.access && !seesAllWork() && h("p", { class: "note" }, t("hidden-work")),
     h("p", { class: "note" }, t("workers-text")),
   ],
-  empty: () => emptyState(t("no-workers"), "raftcoord worker app.sagas:order"),
+  empty: () =>
+    seesAllWorkers() && seesAllWork()
+      ? emptyState(t("no-workers"), "raftcoord worker app.sagas:order")
+      : h("p", { class: "empty card" }, t("no-visible-workers")),
   columns: [
     { name: "process", kind: "main", cell: process },
     { name: "state", cell: stateBadge },
@@ -46,12 +56,13 @@ function process({ id, host, pid, name, identity }) {
   ]);
 }
 
-function stateBadge({ silent, last_seen, run_count, runs, pollers }, read) {
+function stateBadge({ silent, partial, last_seen, run_count, runs, pollers }, read) {
   if (silent) return badge(t("worker-silent", { time: duration(last_seen + passed(read)) }), "ill");
   if (run_count) {
     const tone = runs.some(({ overdue }) => overdue) ? "warn" : "";
-    return badge(t("n-runs", { n: run_count }), tone);
+    return badge(t(partial ? "n-runs-or-more" : "n-runs", { n: run_count }), tone);
   }
+  if (partial) return badge(t("worker-unknown"), "idle");
   const hasKeys = pollers.some(({ keys }) => keys);
   return hasKeys ? badge(t("worker-polling")) : badge(t("worker-idle"), "idle");
 }
