@@ -20,7 +20,7 @@ def test_stuck_sagas_are_reported_in_chinese(
     expect(page.locator("#health")).to_have_class("ill")
     expect(page.locator(".problems")).to_contain_text(f"payment（{ERROR}）")
     expect(page.locator(".hero")).to_contain_text("还可承受 0 个投票节点故障")
-    page.locator(".problems li", has_text=ERROR).get_by_role("link").last.click()
+    page.locator(".problems li", has_text=ERROR).get_by_role("link").first.click()
     expect(page.get_by_role("heading", name="order/open")).to_be_visible()
 
 
@@ -33,7 +33,7 @@ def test_a_failing_python_step_is_reported_and_retried(
         order.work(raftcoord_client, once=True)
     page = visit(window(), raftcoord_cluster)
     expect(page.locator("#health")).to_have_class("ill")
-    page.locator(".problems li", has_text="OSError: no database").get_by_role("link").last.click()
+    page.locator(".problems li", has_text="OSError: no database").get_by_role("link").first.click()
     expect(page.locator(".timeline")).to_contain_text("failed 3 times: OSError: no database")
     page.get_by_role("button", name="Retry: steps/order/7").click()
     page.locator("dialog").get_by_role("button", name="Retry").click()

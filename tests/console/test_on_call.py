@@ -159,6 +159,39 @@ def test_health_links_to_all_overdue_runs(
     expect(column(page, 1)).to_have_text(["steps/order/hung-1", "steps/order/hung-2"])
 
 
+def test_link_of_repeated_failures_says_that_it_lists_first_ones_too(
+    window: Open, cluster: MemoryCluster, client: Client
+) -> None:
+    Run(client, "1").fail("a", times=3)
+    Run(client, "2").fail("a")
+    page = visit(window(), cluster)
+    problem = page.locator(".problems li", has_text="keep failing: 1")
+    problem.get_by_role("link", name="List all whose last attempt has failed").click()
+    expect(column(page, 1)).to_have_text(["steps/order/1", "steps/order/2"])
+
+
+def test_saga_field_explains_why_a_prefix_finds_nothing(
+    window: Open, cluster: MemoryCluster, client: Client
+) -> None:
+    Run(client, "1")
+    page = visit(window(), cluster, "transactions")
+    page.get_by_role("searchbox", name="Saga").fill("steps/order/")
+    expect(page.locator("main .empty")).to_contain_text("name alone")
+
+
+def test_navigation_of_a_signed_in_user_fits_one_line_of_a_laptop(
+    window: Open, cluster: MemoryCluster
+) -> None:
+    root = Caller(cluster)("POST", "access:begin", body={"identity": "root"})["credential"]
+    create_team(Caller(cluster, root), cluster, "shop")
+    page = visit(window(), cluster, "transactions")
+    page.set_viewport_size({"width": 1366, "height": 768})
+    sign_in(page, root)
+    expect(page.locator("header nav small")).to_have_count(3)
+    tops = page.locator("header nav a").evaluate_all("all => all.map(one => one.offsetTop)")
+    assert len(set(tops)) == 1
+
+
 def test_run_is_described_without_votes_and_acknowledgements(
     window: Open, cluster: MemoryCluster, client: Client
 ) -> None:

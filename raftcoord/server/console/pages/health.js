@@ -8,7 +8,6 @@ import { duration, has, number, say, t } from "../texts.js";
 const SECTIONS = { session: "sessions", ring: "rings", transaction: "transactions" };
 /** The problems that name only one of several transactions, and the filter that lists them all. */
 const FILTERS = {
-  "callbacks-fail": "failing",
   "step-overdue": "overdue",
   "run-unattended": "unattended",
 };
@@ -16,6 +15,8 @@ const HIDDEN = "(hidden)";
 
 /** Render a link to an entry. It names the console's path, because /docs shows problems too. */
 const link = (section, name) => h("a", { class: "name", href: `/${href(section, name)}` }, name);
+
+const listOf = (problem) => `/${href("transactions", "", `problem=${problem}`)}`;
 
 /** Render a problem or a warning. Behind a load balancer, a newer node may send an unknown code. */
 export function describe({ code, subject, figures, text }) {
@@ -26,10 +27,13 @@ export function describe({ code, subject, figures, text }) {
   for (const [name, section] of Object.entries(SECTIONS))
     if (name in values && values[name] !== HIDDEN) values[name] = link(section, values[name]);
   if (code in FILTERS) {
-    const all = `/${href("transactions", "", `problem=${FILTERS[code]}`)}`;
+    const all = listOf(FILTERS[code]);
     values.count = h("a", { href: all, title: t("list-them") }, number(values.count));
   }
-  return say(`problem.${code}`, values);
+  const parts = say(`problem.${code}`, values);
+  if (code !== "callbacks-fail") return parts;
+  // Its count is no link: it includes only repeated failures, and the list also has first ones.
+  return [...parts, " · ", h("a", { href: listOf("failing") }, t("list-failing"))];
 }
 
 /** Return a response's records of the kind "problem" or "warning". Older nodes send only texts. */

@@ -63,7 +63,7 @@ export const list = new List("transactions", {
   empty: () =>
     chosen() === "open" && !list.isSparse()
       ? emptyState(t("no-transactions"), firstTransaction())
-      : h("p", { class: "empty card" }, t("none-so")),
+      : h("p", { class: "empty card" }, t(saga()?.includes("/") ? "saga-name-alone" : "none-so")),
   columns: [
     {
       name: "transaction",
