@@ -25,6 +25,7 @@ from tests.project.hosts.steps import DOCS, steps_under
 from tests.project.leftovers import unfinished
 from tests.project.runner import ROOT
 from tests.project.saga_runbook import DIAGNOSIS, FAILS, GIVE_UP, HANGS, NO_WORKER, PAGE, UNDO_HANGS
+from tests.server.operations.saga_runs import Run
 
 pytestmark = pytest.mark.slow
 CHANGES = {"debit": -100, "credit": 100}
@@ -110,11 +111,11 @@ class Incident:
 
     # The service.
 
-    def start(self) -> None:
+    def start(self, *options: str) -> None:
         if self.worker is None:
             unit = (DOCS / "deploy/raftcoord-worker.service").read_text()
             (command,) = re.findall(r"^ExecStart=\S+ (.*)", unit, re.M)
-            words = [*shlex.split(command), "--stop-timeout=100ms"]
+            words = [*shlex.split(command), "--stop-timeout=100ms", *options]
             self.worker = subprocess.Popen(
                 [sys.executable, "-P", "-m", "raftcoord", *words],
                 cwd=self._folder,
@@ -157,6 +158,12 @@ class Incident:
 
     def _raftcoord(self, words: list[str]) -> str:
         return run(*words, f"--nodes={self._cluster.address}")
+
+    def workers(self) -> str:
+        return self._raftcoord(["workers"])
+
+    def expire_sessions(self) -> None:
+        self._cluster.end_sessions()
 
     def expect_diagnosis(self, *patterns: str) -> None:
         shown = self.follow(DIAGNOSIS, 1)
@@ -204,6 +211,11 @@ def test_a_repaired_step_is_retried(incident: Incident) -> None:
     incident.repair("before-do-credit")
     incident.follow(FAILS, 1)
     assert incident.final_books() == DONE
+
+
+def test_runs_with_a_prefix_are_retried_too(incident: Incident) -> None:
+    Run(incident.client, "1", saga="eu/steps/order/").fail("a")
+    assert "Retried 1 transaction." in incident.follow(FAILS, 1)
 
 
 def test_a_failing_undo_is_forgotten_beside_a_running_worker(incident: Incident) -> None:
@@ -282,4 +294,17 @@ def test_a_hanging_undo_is_finished_by_hand(
 def test_a_missing_worker_is_started(incident: Incident) -> None:
     incident.expect_diagnosis("worker +no worker has this run")
     incident.follow(NO_WORKER, 1)
+    assert incident.final_books() == DONE
+
+
+def test_an_idle_worker_that_hangs_without_its_lock_is_restarted(incident: Incident) -> None:
+    incident.inject("before-do-credit", "hang")
+    incident.start("--concurrency=1")
+    incident.await_hang()
+    incident.expire_sessions()
+    wait_for(lambda: " idle " in incident.workers(), "the worker's new announcement")
+    incident.expect_diagnosis("worker +no worker has this run")
+    incident.follow(NO_WORKER, 2)
+    incident.await_hang()
+    incident.repair("before-do-credit")
     assert incident.final_books() == DONE
