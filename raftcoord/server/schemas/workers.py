@@ -13,8 +13,7 @@ class WorkerRun(TypedDict):
         key: the key of its transaction.
         step: the step or hook that is running.
         undoing: the run has aborted, so the worker undoes that step, unless it is `interrupted`.
-        interrupted: a rollback or a timeout came during that step. The worker is still in the step,
-            or in its undo; the cluster cannot tell which.
+        interrupted: after a rollback or a timeout, either that step or its undo is running.
         running_for: seconds for which it has been running, at least.
         overdue: the run has the problem `overdue`.
     """
@@ -60,8 +59,7 @@ class Worker(TypedDict):
         concurrency: its `--concurrency`; null if it has not announced itself.
         last_seen: seconds since it last renewed a session.
         silent: it has missed the renewals of all its sessions, so it is dead, frozen or cut off.
-        partial: the caller may not read all the runs and pollers that it can have, so it may be
-            busy although none is listed.
+        partial: the caller's rules can hide its runs or its pollers' status.
         sagas: the start of the keys of each of its sagas, such as `steps/order/`.
         pollers: its pollers.
         omitted: the number of further sagas and pollers, which did not fit.
