@@ -14,6 +14,7 @@ from tests.project.runner import ROOT
 
 PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
 PATH = re.compile(r"(?<![\w/.-])(?:raftcoord|cluster|chaos|bench|tests|docs|\.ci)/[\w./-]*")
+WIDTH = 120
 NOT_PATHS = {"raftcoord/identity"}  # the name of a ring
 
 
@@ -24,6 +25,17 @@ def test_repository_paths_exist(page: Path) -> None:
     paths = {path.rstrip(".") for path in PATH.findall(text)} - NOT_PATHS
     paths.update(re.findall(r"`([\w/]+/\w+\.py)`", text))
     assert sorted(path for path in paths if not (ROOT / path).exists()) == []
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_prose_is_wrapped(page: Path) -> None:
+    """Chinese is exempt, because a line break would show as a space."""
+    text = page.read_text()
+    if page.name == "zh.md" or text.startswith("<!-- generated"):
+        return
+    prose = re.sub(r"```.*?```|<!-- bench.*?/bench -->", "", text, flags=re.S)
+    lines = [line for line in prose.splitlines() if not line.lstrip().startswith("|")]
+    assert [line for line in lines if len(line) > WIDTH] == []
 
 
 def test_curl_examples_show_errors() -> None:
