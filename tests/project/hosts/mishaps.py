@@ -33,6 +33,8 @@ def repeated_installation(site: Site) -> None:
 
     stray = site["n4"]
     site.workstation.run(f"scp -r orders/hosts/n1 {WHEEL} root@10.0.0.4:")
+    assert "needs Python 3.11" in stray.run("PYTHON=python3.99 sh n1/install.sh", fails=True)
+    stray.run("echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind")  # as for keepalived
     assert "is for 10.0.0.1" in stray.run(f"sh n1/install.sh {WHEEL}", fails=True)
     assert not (stray.root / "etc/raftcoord").exists()
     assert "pass the file" in stray.run("FORWARDED=10.0.0.1 sh n1/install.sh", fails=True)
@@ -49,11 +51,13 @@ def repeated_installation(site: Site) -> None:
     assert "pass the file of raftcoord's wheel" in n3.run("sh n3/install.sh", fails=True)
     occupied = f"mkdir /opt/raftcoord; touch /opt/raftcoord/orders.snap; sh n3/install.sh {WHEEL}"
     assert "move them away" in n3.run(occupied, fails=True)
-    n3.run("rm /opt/raftcoord/orders.snap")
+    # A run with another Python has failed in pip.
+    n3.run("(cd /opt/raftcoord; mkdir bin; mv orders.snap pyvenv.cfg; ln -s other bin/python)")
     # A hardened host has a strict umask, and a new volume belongs to root.
     n3.run(f"umask 077; mkdir -p /var/lib/raftcoord/lost+found; sh n3/install.sh {WHEEL}")
     wait_for(lambda: "listening at" in n3.journal, "the start of n3", 60)
     assert "n3 joins the cluster" in n3.journal
+    assert not (n3.root / "opt/raftcoord/bin/python").is_symlink()
     status = json.loads(site.request("", "GET", "/v1/status", node="n3")[1])
     assert (status["role"], status["leader"]) == ("learner", None), status
     n1.run("systemctl start raftcoord")
@@ -113,6 +117,11 @@ def repeated_restore(site: Site) -> None:
     n1.configure('[cluster]\nname = "orders-3"')  # as after a later recovery
     assert "an earlier restore" in n1.run("sh n1/restore.sh orders.snap", fails=True)
     assert n1.node is not None
+    site.workstation.run(
+        "raftcoord deploy restore orders orders-4 orders.snap --after orders-2 --after orders-3\n"
+        "scp -r orders-4/hosts/n1 root@10.0.0.1:"
+    )
+    n1.run("sh n1/restore.sh orders.snap")
 
 
 def upgrade_from_0_7_0(site: Site) -> None:

@@ -28,7 +28,9 @@ import contextlib, socket, sys
 with contextlib.suppress(OSError):
     for family, _, _, _, address in socket.getaddrinfo(sys.argv[1], 0):
         with contextlib.suppress(OSError):
-            socket.socket(family).bind(address)
+            probe = socket.socket(family, socket.SOCK_DGRAM)
+            probe.bind(address)
+            probe.connect(probe.getsockname())  # with ip_nonlocal_bind, any address can be bound
             sys.exit(0)
 sys.exit(1)
 END
@@ -41,6 +43,9 @@ require_same id
 [ -n "${FOR_RESTORE:-}" ] || require_same name
 [ ! -e /etc/raftcoord/secret ] || cmp -s "$here/etc/secret" /etc/raftcoord/secret ||
     fail "/etc/raftcoord/secret is not the one in this folder. $start_over"
+[ -x /opt/raftcoord/bin/raftcoord ] && [ -e /etc/raftcoord/node.toml ] ||
+    "${PYTHON:-python3}" -c 'import sys; sys.exit(sys.version_info < (3, 11))' ||
+    fail "raftcoord needs Python 3.11 or newer: name it in the variable PYTHON"
 # Two hosts with one node's id would both vote in its name.
 [ -e /etc/raftcoord/node.toml ] || [ "${FORWARDED:-}" = "$host" ] || has_address "$host" ||
     fail "this folder is for $host, which is not an address of this host. If that address is
@@ -48,11 +53,10 @@ forwarded to this host, as by NAT, repeat this command after FORWARDED=$host."
 
 if [ ! -x /opt/raftcoord/bin/raftcoord ]; then
     [ -f "${1:-}" ] || fail "pass the file of raftcoord's wheel, such as raftcoord-VERSION-py3-none-any.whl"
-    "${PYTHON:-python3}" -c 'import sys; sys.exit(sys.version_info < (3, 11))' ||
-        fail "raftcoord needs Python 3.11 or newer: name it in the variable PYTHON"
     # An upgrade moves this folder away, with all that it contains.
     [ -e /opt/raftcoord/pyvenv.cfg ] || [ -z "$(ls -A /opt/raftcoord 2> /dev/null)" ] ||
         fail "/opt/raftcoord has other files than raftcoord's virtual environment: move them away"
+    rm -f /opt/raftcoord/bin/python* # venv would keep the links of a failed run with another Python
     "${PYTHON:-python3}" -m venv /opt/raftcoord
     /opt/raftcoord/bin/pip install "$(realpath "$1")[${EXTRAS:-server,fast}]"
 elif [ $# -gt 0 ]; then

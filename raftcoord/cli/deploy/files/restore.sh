@@ -30,12 +30,14 @@ shift
 # A member that has voted must never return to the backup's state: it would forget its votes and writes.
 if [ -e $config ]; then
     present=$(sections 1 $config | sed -n "s/^[[:space:]]*name[[:space:]]*=[[:space:]]*[\"']\([^\"']*\).*/\1/p")
+    again="To restore again, run \`raftcoord deploy restore\` with a new name, and
+with --after for each name that a host has by now, such as $present. Then run the new script on all hosts."
     [ "$present" != "$name" ] || fail "this host already belongs to $name, so nothing was changed. If it has lost
-its data, move /var/lib/raftcoord away, and run install.sh. To restore again, prepare folders with a new name."
+its data, move /var/lib/raftcoord away, and run install.sh. $again"
     case " $predecessors " in
     *" $present "*) ;;
     *) fail "this host belongs to $present, which $name does not replace, so nothing was changed.
-This folder may be from an earlier restore." ;;
+This folder may be from an earlier restore. $again" ;;
     esac
 fi
 FOR_RESTORE=yes sh "$here/install.sh" "$@"
