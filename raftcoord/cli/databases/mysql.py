@@ -22,6 +22,7 @@ from pymysql.charset import charset_by_name
 
 from raftcoord.cli.databases import urls
 from raftcoord.cli.databases.base import CannotConnect, Database, invalid
+from raftcoord.inputs import BOOLEANS
 
 FORM: Final = "mysql://user:password@host:port/database?option=value"
 TIMEOUTS: Final = {"connect_timeout": 10.0, "read_timeout": 45.0, "write_timeout": 45.0}
@@ -48,10 +49,6 @@ _FILE_LINE: Final = re.compile(
 )
 _HOST_AND_PORT: Final = re.compile(r"(?:\[(.+)\]|([^:,]*))(?::([0-9]*))?")
 _SSL_MODES: Final = ("DISABLED", "PREFERRED", "REQUIRED", "VERIFY_CA", "VERIFY_IDENTITY")
-_FLAGS: Final = {
-    **dict.fromkeys(("true", "yes", "on", "1"), True),
-    **dict.fromkeys(("false", "no", "off", "0"), False),
-}
 
 
 class MySQL(Database):
@@ -175,9 +172,9 @@ def _read_option_file(path: str, group: str | None) -> dict[str, str]:
 def _flag(settings: Mapping[str, str], name: str) -> bool | None:
     if name not in settings:
         return None
-    if settings[name].lower() not in _FLAGS:
+    if settings[name].lower() not in BOOLEANS:
         raise invalid(f"has an invalid {name}", "true, false")
-    return _FLAGS[settings[name].lower()]
+    return BOOLEANS[settings[name].lower()]
 
 
 def _ssl_mode(settings: Mapping[str, str]) -> str:
