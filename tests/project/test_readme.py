@@ -158,7 +158,8 @@ def test_chinese_page_starts_and_installs_like_the_readme() -> None:
 def test_chinese_page_states_as_many_guarantees_as_the_front_page() -> None:
     def sentences_per_item(page: str, heading: str, full_stop: str) -> list[int]:
         section = (ROOT / "docs" / page).read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
-        return [item.count(full_stop) for item in re.findall(r"^- .*", section, re.M)]
+        items = re.findall(r"^- .*(?:\n  .*)*", section, re.M)
+        return [item.count(full_stop) for item in items]
 
     chinese = sentences_per_item("zh.md", "一致性保证", "。")
     assert chinese == sentences_per_item("index.md", "Guarantees", ".")

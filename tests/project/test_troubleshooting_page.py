@@ -9,7 +9,7 @@ def test_quoted_messages_exist() -> None:
     source = "".join(file.read_text() for file in ROOT.glob("raftcoord/**/*.py"))
     source = re.sub(r'"\n\s*f?"', "", source)  # join literals that continue on the next line
     page = (ROOT / "docs/operate/troubleshooting.md").read_text()
-    symptoms = " ".join(re.findall(r"^- \*\*(.*?):\*\*$", page, re.M))
+    symptoms = " ".join(re.findall(r"^- \*\*(.*?):\*\*", page, re.M | re.S))
     messages = re.findall(r"`(.*?)`", symptoms)
     assert messages
     for message in messages:

@@ -51,7 +51,7 @@ Manual: internals/consensus.md: "a pause of the leader costs a lease at most hal
 HANG_NOTICE = 4.5
 """Time for which a node whose disk hangs may stay ready: 4 s, and the period of its checks.
 
-Manual: operate/failures.md: "The node turns unready after 4 s."
+Manual: operate/failures.md: "The node fails `/readyz` after 4 s."
 """
 
 CUT_OFF_WATCH = 10.0
@@ -107,7 +107,7 @@ def level_report(world: World) -> float:
 
     A leader relies on a report for its longest election timeout, also with the fault `wild_clock`.
 
-    Manual: operate/upgrades.md: "can still rise within three times `raft.election_timeout`"
+    Manual: operate/upgrades.md: "That time is three times `raft.election_timeout`"
     """
     return 3 * world.profile.election_timeout
 

@@ -36,7 +36,7 @@ from raftcoord.validation.callback_urls import InvalidUrl, parse
 from raftcoord.validation.option_fields import OptionFields
 
 MIN_RETENTION: Final = 600_000
-"""Milliseconds for which a saga's key must prevent a second run by a recovery that was delayed."""
+"""Milliseconds for which a saga's key must prevent a second run by a relay that was delayed."""
 _RETENTION: Final = TransactionBounds.RETENTION / 1000
 
 
@@ -119,16 +119,16 @@ def saga(
     prevents a second run after an interrupted attempt.
 
     The cluster knows that key only for the saga's `retention`. Suppose that an attempt is
-    interrupted, and the next recovery runs more than half that time later. If the cluster does not
-    have the saga then, it may have run and been forgotten, so recovery reports the row as
+    interrupted, and the relay next runs more than half that time later. If the cluster does not
+    have the saga then, it may have run and been forgotten, so the relay reports the row as
     `rejected`. If you find that the saga ran, delete its row from the outbox. Otherwise set the
-    row's column `began` to null, and recovery begins the saga.
+    row's column `began` to null, and the relay begins the saga.
 
-    One interruption can leave several rows in that doubt, because recovery begins the runs of a
+    One interruption can leave several rows in that doubt, because the relay begins the runs of a
     `Saga` in groups of 25. It affects at most 100 rows, of which at most 25 have not begun. In a
     backlog of new runs without an `order`, it affects at most 25 rows in all.
 
-    A saga can begin twice in one case: a recovery process freezes for the whole `retention` just as
+    A saga can begin twice in one case: a relay freezes for the whole `retention` just as
     it sends the request.
 
     Example:

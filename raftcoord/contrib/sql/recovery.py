@@ -1,4 +1,4 @@
-"""Recovery: finishes abandoned prepared parts, delivers the outbox, and deletes old rows.
+"""The relay: finishes abandoned prepared parts, delivers the outbox, and deletes old rows.
 
 Presumed abort: the cluster may forget an aborted transaction, so a part of a forgotten one is
 rolled back. It remembers a committed one until each part is known to have committed.
@@ -44,8 +44,8 @@ class Part(NamedTuple):
     - `sent`: the cluster has accepted the message or saga.
     - `duplicate`: the row has begun nothing, because its `key` names an earlier run of the `Saga`.
       If an interrupted attempt of this row may have begun that run, the outcome is `sent`.
-    - `open`: the transaction is undecided. A later recovery finishes the part.
-    - `busy`: another session holds the part, or is finishing it. A later recovery checks it again.
+    - `open`: the transaction is undecided. A later pass finishes the part.
+    - `busy`: another session holds the part, or is finishing it. A later pass checks it again.
 
     These outcomes need an operator:
 
@@ -86,16 +86,16 @@ def recover(
     may do so concurrently. If one dies, another takes over its messages after 10 seconds. The
     result has at most 100 rejected rows of each table.
 
-    Each committed part leaves a marker row for some days, by which recovery tells it from a part
-    that was rolled back by hand. Recovery deletes only the markers of its own cluster, and the
+    Each committed part leaves a marker row for some days, by which the relay tells it from a part
+    that was rolled back by hand. The relay deletes only the markers of its own cluster, and the
     others slow it down. Delete those of a former cluster yourself, once it has no prepared parts.
 
-    If you copy a PostgreSQL database, as for a new shard, recovery tells the copy's parts from the
+    If you copy a PostgreSQL database, as for a new shard, the relay tells the copy's parts from the
     source's. It may confuse those of transactions that were unfinished when the copy was first
-    used, so recover every copy before you repair a `damaged` part. The copy's recovery also commits
+    used, so recover every copy before you repair a `damaged` part. The copy's relay also commits
     and acknowledges the prepared parts that it has inherited, so keep the source's running too.
 
-    If you restore a physical backup that is older than the server's last restart, recovery cannot
+    If you restore a physical backup that is older than the server's last restart, the relay cannot
     tell that parts prepared since that restart are missing. `raftcoord tx ls --state committed`
     keeps listing their transactions.
 
@@ -106,18 +106,18 @@ def recover(
         client: client of the cluster that decides.
         connection: as for `transaction`, or to SQLite. In PostgreSQL, its role must have prepared
             the parts or be a superuser. Connect directly, or through a PgBouncer database that only
-            recovery uses: in any mode, sessions that wait for a prepared part can fill a shared
+            the relay uses: in any mode, sessions that wait for a prepared part can fill a shared
             pool.
         wait: total seconds that the call may wait for messages and sagas to finish, so that it
             can pass on the next ones with the same `order`. A later call passes on the rest.
-        prefix: prefix of the client's rule for transactions, if it has one. Recovery then lists
+        prefix: prefix of the client's rule for transactions, if it has one. The relay then lists
             only the transactions with such keys, and keeps the rows of those that it may not read.
 
     Raises:
         The driver's error: a statement or the connection failed.
         Misused: the connection or the database cannot be used; the message says why. If only the
             right to list prepared parts is missing, the outbox has been delivered.
-        Unavailable: the cluster could not be reached. Run the recovery again later.
+        Unavailable: the cluster could not be reached. Call this function again later.
     """
     seconds = arguments.seconds("wait", wait)
     recovery = Recovery(client, connection, arguments.name("prefix", prefix))

@@ -15,5 +15,5 @@ Manual: internals/consensus.md: "Hundreds of leases that end at once expire over
 KEY_MEMORY = 600_000
 """Milliseconds after which a request with an idempotency key may be executed again.
 
-Manual: reference/api.md: "is stored for 10 minutes"
+Manual: reference/api.md: "A retry after more than 10 minutes is executed as a new request."
 """
