@@ -195,6 +195,8 @@ def test_a_restore_needs_a_new_name_and_the_clusters_since_the_backup():
     assert "earlier cluster" in run(*restore, "orders", "orders.snap", code=64)
     assert "the last being orders-2" in run(*restore, "orders-3", "orders.snap", code=64)
     assert "is invalid" in run(*restore, "orders-3", "orders.snap", "--after", "a b", code=64)
+    own = ("--after", "orders", "--after", "orders-2")
+    assert "omit --after orders." in run(*restore, "orders-3", "orders.snap", *own, code=64)
     run(*restore, "orders-3", "orders.snap", "--after", "orders-2")
     assert "\nafter='--after orders-2'\n" in Path("orders-3/hosts/n1/restore.sh").read_text()
 

@@ -37,6 +37,8 @@ class Restore:
         lineage = [*ancestors(state), cluster]
         for one in after:
             parse_name("name after --after", one)
+            if one in lineage:
+                raise refusal(f"the backup already descends from {one}: omit --after {one}")
         if name in (*lineage, *after):
             raise refusal(
                 f"{name} is the name of an earlier cluster, which may still have members and"

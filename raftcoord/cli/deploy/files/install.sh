@@ -26,12 +26,15 @@ has_address() {
     "${PYTHON:-python3}" - "$1" <<'END'
 import contextlib, socket, sys
 with contextlib.suppress(OSError):
-    for family, _, _, _, address in socket.getaddrinfo(sys.argv[1], 0):
+    for family, _, _, _, address in socket.getaddrinfo(sys.argv[1], 9):
         with contextlib.suppress(OSError):
+            # This sends nothing. `bind` alone would accept any address under ip_nonlocal_bind.
             probe = socket.socket(family, socket.SOCK_DGRAM)
-            probe.bind(address)
-            probe.connect(probe.getsockname())  # with ip_nonlocal_bind, any address can be bound
-            sys.exit(0)
+            if family == socket.AF_INET:  # the default source may be another address of this host
+                probe.bind((address[0], 0))
+            probe.connect(address)
+            if probe.getsockname()[0] == address[0]:
+                sys.exit(0)
 sys.exit(1)
 END
 }
