@@ -36,6 +36,7 @@ OWN_FILES = "echo 'import signal; signal.pause()' >worker.py; touch check.py"
 SHORTCUTS = {
     "python3 -m tests": "",
     "pip install .": OWN_FILES,
+    "python -m pytest": "python -m pytest -p raftcoord.testing.plugin",  # as pip would register it
     "python scheduler.py": "",
     "time.sleep(10)": "pass",
     "local chaos --check": "local chaos --seconds 1 --faults kill-leader --check",
