@@ -132,7 +132,8 @@ def test_all_nodes_are_restarted_one_after_the_other_under_load(cluster: LocalCl
 
 def view(node: str, leader: str | None, term: int, *problems: str) -> dict[str, Any]:
     """Return a node's /v1/cluster response for the members n1, n2 and n3."""
-    members = [{"id": name, "http": f"{name}:80", "role": None} for name in ("n1", "n2", "n3")]
+    names = ("n1", "n2", "n3")
+    members = [{"id": name, "http": f"{name}:80", "role": None, "voter": True} for name in names]
     known: dict[str, Any] = {"cluster": "t", "node": node, "leader": leader, "term": term}
     return {**known, "members": members, "problems": list(problems)}
 
