@@ -26,7 +26,7 @@ timed_steps() {{
     step passing 4m touch passed
 }}
 computing_steps() {{
-    step failing 4m "{sys.executable}" .ci/reap.py sh -c 'printf reason >&2; exit 3'
+    step failing 4m "{sys.executable}" .ci/reap.py sh -c 'echo FAILED a; printf why >&2; exit 3'
     step hanging 0.1s sleep 600
     step burning 4m "{sys.executable}" .ci/reap.py setsid --fork "{sys.executable}" -c "{BURN}"
 }}
@@ -63,13 +63,14 @@ def read_until(process, text):
 
 def test_a_failure_is_printed_at_once_and_stops_no_other_step(start, tmp_path):
     build = start()
-    assert read_until(build, "reason") == "failing | reason\n"
+    assert read_until(build, "why") == "failing | why\n"
     read_until(build, "failing: FAILED with exit status 3")
     read_until(build, "burning: passed")
     (tmp_path / "gate").write_text("")
     output = build.stdout.read()
     assert build.wait() == 1
     assert output.endswith("steps: 3 passed, 2 failed\n")
+    assert re.findall(r".* \| .*", output.partition("== summary")[2]) == ["failing | FAILED a"]
     seconds = dict(re.findall(r"(\w+): passed .* (\d+) s of processor time", output))
     assert int(seconds["waiting"]) == 0 < int(seconds["burning"])
 
