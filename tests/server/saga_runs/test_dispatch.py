@@ -31,6 +31,16 @@ async def test_waiting_claim_shares_the_entry_of_the_begin(cluster: Cluster) -> 
 
 
 @in_cluster()
+async def test_new_run_does_not_overtake_one_that_has_just_become_due(cluster: Cluster) -> None:
+    older = await cluster.begin()
+    await cluster.report_failure(older)
+    claim = await cluster.waiting()
+    cluster.due_runs.skip(60)  # the claim is served only in the next iteration of the event loop
+    await cluster.begin()
+    assert number_of(await claim) == older
+
+
+@in_cluster()
 async def test_backlog_is_worked_off_in_order_with_one_request_a_step(cluster: Cluster) -> None:
     numbers = [await cluster.begin("ab") for _ in range(3)]
     cluster.node.entries.clear()
