@@ -693,7 +693,9 @@ class UpgradeUnfinished(ClusterError):
 
 
 class InternalError(ClusterError):
-    """The request hit a bug and was rolled back.
+    """The request hit a bug.
+
+    With `index`, the write was rolled back. With `incident`, it may have taken effect.
 
     Fields: incident (identifies it in the node's log), or index (of the log entry).
     """

@@ -49,7 +49,7 @@ def backlog(dsns: tuple[str, ...], max_age: float | None, as_json: bool) -> None
     show(found._asdict(), as_json, {name: getter(name) for name in found._fields})
     if max_age is not None and found.age > max_age:
         text = (
-            f"the relay is {found.age:.1f} s behind, more than --max-age: check that `raftcoord tx"
-            " recover` runs for this database, and read its log"
+            f"the relay is {found.age:.1f} s behind, more than --max-age: check that"
+            " `raftcoord worker` or `raftcoord tx recover` runs for this database, and read its log"
         )
         exit_with(text, TOO_OLD)

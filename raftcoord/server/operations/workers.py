@@ -189,7 +189,8 @@ class WorkerScan:
 
     def _add_run(self, session: Session, token: int) -> None:
         """Add the run of a grant, if that is the lock of an unfinished run."""
-        machine, runs = self._machine, self._gateway.saga_runs
+        machine = self._machine
+        runs = self._gateway.saga_runs
         grant = machine.locks.grants.live(token)
         if grant is None or MARKER not in grant.name or grant.meta == FORGETTING:
             return
@@ -231,7 +232,8 @@ class WorkerScan:
         """Return the process of a lock's owner or a ring member, and note its session."""
         process = self._by_client.get((session.identity, owner.rpartition("/")[0]))
         if process is None:
-            host, pid = _in_meta(session, "host", str), _in_meta(session, "pid", int)
+            host = _in_meta(session, "host", str)
+            pid = _in_meta(session, "pid", int)
             place = (session.id,) if None in (host, pid) else (session.identity, host, pid)
             if place not in self._by_place:
                 found = Process(session, is_partial=not self._may_read_all)

@@ -144,7 +144,7 @@ def test_command_fails_only_above_the_max_age(outbox: Outbox) -> None:
     assert table.stdout.split()[:7] == ["ready", "waiting", "rejected", "age", "1", "1", "0"]
     late = command(dsn, "--max-age", "59m", "--json")
     assert late.exit_code == 1
-    assert "check that `raftcoord tx recover` runs" in late.stderr
+    assert "check that `raftcoord worker` or `raftcoord tx recover` runs" in late.stderr
     assert HOUR <= json.loads(late.stdout)["age"] < 2 * HOUR
 
 

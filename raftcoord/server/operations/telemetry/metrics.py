@@ -371,7 +371,8 @@ def _transactions(context: MetricSources) -> Iterator[Metric]:
 
 
 def _callbacks(context: MetricSources, failures: Failures) -> Iterator[Metric]:
-    callbacks, transactions = failures.callbacks, failures.transactions
+    callbacks = failures.callbacks
+    transactions = failures.transactions
     subject = "callbacks or in-process steps"
     yield _gauge("callbacks_failing", f"Pending {subject} whose last attempt failed", callbacks)
     yield _gauge("transactions_failing", f"Transactions whose {subject} keep failing", transactions)
