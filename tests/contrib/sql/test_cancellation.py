@@ -7,6 +7,7 @@ from itertools import count
 import asyncpg
 import pytest
 from msgspec.structs import replace
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
 
 from raftcoord.contrib import sql
@@ -137,6 +138,21 @@ def test_a_lost_connection_does_not_replace_the_exception_of_the_block(database,
                     raise KeyError
 
     asyncio.run(main())
+
+
+@through(*(variant for variant in ASYNC_ON_SERVERS if "session" in variant))
+def test_an_earlier_timeout_does_not_turn_a_failed_flush_into_a_cancellation(database, variant):
+    async def main():
+        async with pool(database, variant) as connect:
+            try:
+                await asyncio.wait_for(asyncio.Event().wait(), 0.001)
+            except TimeoutError:
+                async with connect() as session, sql.async_step(session, DO):
+                    session.add(Effect(action="do"))
+
+    database.do("drop table effects")
+    with pytest.raises(DBAPIError):
+        asyncio.run(main())
 
 
 @on("sqlite")

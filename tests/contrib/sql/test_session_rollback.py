@@ -18,7 +18,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, make_transient, map
 from raftcoord.client import Misused
 from raftcoord.contrib import sql
 from raftcoord.errors import Malformed, TransactionDecided
-from tests.contrib.sql.databases import on, through
+from tests.contrib.sql.databases import execute, on, through
 from tests.contrib.sql.pools import Pool, serve, transaction
 from tests.contrib.sql.programs import DO, Effect, effects
 
@@ -294,6 +294,53 @@ def test_failure_in_the_sessions_other_database_aborts(
             with suppress(DBAPIError):
                 session.get(Effect, "without a table")
     assert database.do("select * from items") == []
+
+
+@on("mariadb")
+def test_caught_deadlock_in_the_sessions_other_database_aborts(
+    database, new_database, rivals, raftcoord_client
+):
+    """Unlike PostgreSQL, InnoDB accepts further statements after it has rolled back."""
+
+    def cross(rival):
+        # InnoDB rolls back the transaction that has changed fewer rows.
+        execute(rival, "update hits set n = 1 where id > 1")
+        execute(rival, "update hits set n = 1 where id = 1")
+        rival.rollback()
+
+    def hit(number):
+        statement = text(f"update hits set n = 2 where id = {number}")
+        session.execute(statement, bind_arguments={"mapper": Effect})
+
+    database.do(
+        "create table hits (id int primary key, n int)",
+        "insert into hits select seq, 0 from seq_1_to_50",
+    )
+    east = new_database("postgres")
+    east.do("create table items (id int primary key, pieces int)")
+    sql.setup(east.connect())
+    with (
+        Session(east.engine(), binds={Effect: database.engine()}) as session,
+        pytest.raises(DBAPIError, match=r"SAVEPOINT .* does not exist"),
+        sql.transaction(raftcoord_client, {"east": session}),
+    ):
+        session.add(Item(id=1, pieces=1))
+        hit(1)
+        crossing = rivals.start(cross)
+        with pytest.raises(DBAPIError, match="Deadlock"):
+            hit(2)
+        crossing.result()
+    assert east.do("select * from items") == []
+
+
+@on("postgres")
+def test_blocks_leave_no_listener_behind(engine, raftcoord_client):
+    with Session(engine) as session:
+        with sql.transaction(raftcoord_client, {"east": session}):
+            pass
+        with suppress(KeyError), sql.transaction(raftcoord_client, {"east": session}):
+            raise KeyError
+        assert len(session.dispatch.after_begin) == 0
 
 
 @on("postgres")

@@ -15,7 +15,6 @@ connection, which has no savepoint: the block may commit such a session.
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -28,6 +27,7 @@ from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.cancellation import uninterrupted
 from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.contrib.sql.orms import alchemy, alchemy_private, begin_hooks
+from raftcoord.contrib.sql.orms.other_databases import OtherDatabases
 
 _had_block: WeakSet[Any] = WeakSet()
 """The sessions' transactions in which a two-phase transaction has run."""
@@ -50,6 +50,7 @@ class Sessions:
         self._has_committed = has_committed
         self._savepoints: list[Any] = []
         self._with_savepoint: set[Any] = set()
+        self._others: list[OtherDatabases] = []
         self._sessions = self._find()  # a session that loses its connection is not found again
         self._hooks_before: dict[Any, list[Any]] | None = None
         """The commit listeners at the start of the block; None until then."""
@@ -105,6 +106,9 @@ class Sessions:
             # Each interrupted rollback would cost a session its connection.
             await (uninterrupted(work, error) if is_two_phase and self._is_async else work)
             raise
+        finally:
+            while self._others:
+                self._others.pop().close()
 
     async def _call(self, method: Callable[[], None]) -> None:
         if self._wrappers or self._sessions or self._find():
@@ -143,12 +147,17 @@ class Sessions:
         for session in sessions:
             # After a failed flush, a session rolls back: to this savepoint, so that the block can
             # still refuse. A session that is bound to a connection leaves savepoints to its owner.
-            if not _is_on(session.bind, self._drivers):
-                self._savepoints.append(_begin_before_flush(session))
+            if not self._takes_part(session.bind):
+                savepoint = _begin_before_flush(session)
+                self._savepoints.append(savepoint)
+                self._others.append(OtherDatabases(savepoint, self._takes_part))
                 self._with_savepoint.add(session)
                 _flush_session(session)
             elif session.in_transaction():  # an earlier block has committed its flushes
                 alchemy_private.forget_flushes(session.get_transaction())
+
+    def _takes_part(self, bind: Any) -> bool:
+        return _is_on(bind, self._drivers)
 
     def _flush(self) -> None:
         for savepoint in self._savepoints:
@@ -165,14 +174,14 @@ class Sessions:
         for session in sessions:
             _flush_session(session)
             _flush_session(session)  # an after_flush hook may have added changes
+        for others in self._others:
+            others.check()
         self._is_releasing = True
         for savepoint in self._savepoints:
             # Not its commit(), which would call the after_commit hooks before the real commit.
             for on_connection in alchemy_private.on_connections(savepoint):
-                if _is_on(on_connection.connection, self._drivers):
+                if self._takes_part(on_connection.connection):
                     on_connection.commit()
-                else:  # its savepoint lasts until the outcome, but its failure must abort now
-                    on_connection.connection.begin_nested().commit()
 
     def _roll_back(self) -> None:
         with ExitStack() as steps:  # a cancellation must not leave a later savepoint open
@@ -219,17 +228,27 @@ class Sessions:
 
 def _flush_session(session: Any) -> None:
     """Flush, and raise a cancellation also if SQLAlchemy's failed rollback has replaced it."""
-    outer = sys.exception()
+    cancellations = _cancellations()
     try:
         session.flush()
     except import_module("sqlalchemy.exc").SQLAlchemyError as error:
         # In SQLAlchemy 2.0, a second cancellation leaves a closed connection in use.
-        earlier = error.__context__
-        while earlier is not None and earlier is not outer:
+        # An ended timeout also leaves a CancelledError in the context, but not in the count.
+        earlier = error.__context__ if _cancellations() > cancellations else None
+        while earlier is not None:
             if isinstance(earlier, asyncio.CancelledError):
                 raise earlier from None
             earlier = earlier.__context__
         raise
+
+
+def _cancellations() -> int:
+    """Return how often the current task has been cancelled; 0 outside a task."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # no event loop
+        return 0
+    return 0 if task is None else task.cancelling()
 
 
 def _begin_before_flush(session: Any) -> Any:
