@@ -42,7 +42,7 @@ MAX_ERROR: Final = 200
 MAX_KEY: Final = 50
 _SETTINGS: Final = {"partitions": PARTITIONS, "handoff": True}
 _URL_QUERY: Final = re.compile(r"(?<=\?)[^\s=?]+=\S*")
-_URL_PASSWORD: Final = re.compile(r"(?<=://)\S{0,1000}@")
+_URL_PASSWORD: Final = re.compile(r"(?<=://)(?:\S{0,1000}|[^\s/]*)@")
 """A password may contain `@` and `/`, so a path with `@` is hidden too."""
 _log = logging.getLogger("raftcoord.pollers")
 

@@ -114,6 +114,10 @@ def test_status_has_no_password_or_query_of_a_url(driver):
     driver.run(scenario)
 
 
+def test_status_hides_a_very_long_password():
+    assert member.published_key(f"https://user:{'s' * 2000}@host/feed") == "https://***@host/feed"
+
+
 def test_hanging_and_failing_keys_delay_no_other(driver, caplog):
     async def scenario(d):
         tenants = Tenants(d, range(203))
