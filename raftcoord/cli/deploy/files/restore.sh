@@ -31,7 +31,8 @@ shift
 if [ -e $config ]; then
     present=$(sections 1 $config | sed -n "s/^[[:space:]]*name[[:space:]]*=[[:space:]]*[\"']\([^\"']*\).*/\1/p")
     again="To restore again, run \`raftcoord deploy restore\` with a new name, and
-with --after for each cluster since the backup's, the oldest first and $present last. Then run the new script on all hosts."
+with --after for each cluster since the backup's, the oldest first. Unless the backup is from $present,
+the last is $present. Then run the new script on all hosts."
     [ "$present" != "$name" ] || fail "this host already belongs to $name, so nothing was changed. If it has lost
 its data, move /var/lib/raftcoord away, and run install.sh. $again"
     case " $predecessors " in
