@@ -12,7 +12,7 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 from sqlalchemy import event, inspect, text
-from sqlalchemy.exc import DataError, DBAPIError
+from sqlalchemy.exc import DataError, DBAPIError, PendingRollbackError
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, make_transient, mapped_column
 
 from raftcoord.client import Misused
@@ -331,6 +331,17 @@ def test_caught_deadlock_in_the_sessions_other_database_aborts(
             hit(2)
         crossing.result()
     assert east.do("select * from items") == []
+
+
+@on("postgres")
+def test_caught_loss_of_the_connection_raises_sqlalchemys_error(engine):
+    with (
+        Session(engine) as session,
+        pytest.raises(PendingRollbackError),
+        sql.step(session, DO),
+        suppress(DBAPIError),
+    ):
+        session.execute(text("select pg_terminate_backend(pg_backend_pid())"))
 
 
 @on("postgres")

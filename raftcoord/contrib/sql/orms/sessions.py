@@ -180,7 +180,9 @@ class Sessions:
         for savepoint in self._savepoints:
             # Not its commit(), which would call the after_commit hooks before the real commit.
             for on_connection in alchemy_private.on_connections(savepoint):
-                if self._takes_part(on_connection.connection):
+                # A lost connection no longer counts as taking part. Its release raises the error.
+                connection = on_connection.connection
+                if connection.invalidated or self._takes_part(connection):
                     on_connection.commit()
 
     def _roll_back(self) -> None:
