@@ -22,7 +22,10 @@ from tests.contrib.sql.databases import execute, on, through
 from tests.contrib.sql.pools import Pool, serve, transaction
 from tests.contrib.sql.programs import DO, Effect, effects
 
-PROGRAMS = 60
+SEEDS = (
+    pytest.param(range(20), id="first seeds"),
+    pytest.param(range(20, 60), id="further seeds", marks=pytest.mark.before_release),
+)
 ATTEMPTS = 6
 STATES = "transient", "pending", "persistent"
 _uids = count()
@@ -190,6 +193,7 @@ def history_of(database, engine, seed, block, *, is_bound):
     return program.history
 
 
+@pytest.mark.parametrize("seeds", SEEDS)
 @pytest.mark.parametrize("is_bound", [False, True], ids=["own connection", "bound"])
 @pytest.mark.parametrize(
     ("database", "kind"),
@@ -202,10 +206,10 @@ def history_of(database, engine, seed, block, *, is_bound):
     indirect=["database"],
 )
 def test_random_programs_end_as_in_plain_transactions(
-    database, engine, raftcoord_client, kind, is_bound
+    database, engine, raftcoord_client, kind, is_bound, seeds
 ):
     block = in_step if kind == "step" else in_transaction(raftcoord_client)
-    for seed in range(PROGRAMS):
+    for seed in seeds:
         expected = history_of(database, engine, seed, plain, is_bound=is_bound)
         assert history_of(database, engine, seed, block, is_bound=is_bound) == expected, seed
 

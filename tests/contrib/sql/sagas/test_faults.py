@@ -7,6 +7,7 @@ import subprocess
 import sys
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
+from itertools import product
 
 import pytest
 
@@ -16,7 +17,7 @@ from raftcoord.coroutines import complete
 from raftcoord.errors import OutcomeUnknown
 from raftcoord.saga_hooks import is_hook
 from tests.contrib.sql.cutting import Cutter
-from tests.contrib.sql.databases import through
+from tests.contrib.sql.databases import on, through
 from tests.contrib.sql.programs import Program
 from tests.contrib.sql.sagas.shop import (
     CHANGING_PROVIDERS,
@@ -144,9 +145,17 @@ def test_the_points_surround_each_function_and_each_write(shop, mode):
     assert found == {Point(when, each) for when in ("before", "after") for each in subjects}
 
 
-@on_sqlite
-@pytest.mark.parametrize("mode", ["by id", "waiting"])
-@pytest.mark.parametrize("fault", FAULTS)
+def fault_cases():
+    """Yield all combinations. Each pair of a fault, a mode and a variant is in the full build."""
+    choices = FAULTS, ("by id", "waiting"), ("", "async")
+    for choice in product(*map(enumerate, choices)):
+        indexes, values = zip(*choice, strict=True)
+        marks = pytest.mark.before_release if sum(indexes) % 2 else ()
+        yield pytest.param(*values, marks=marks)
+
+
+@on("sqlite")
+@pytest.mark.parametrize(("fault", "mode", "variant"), list(fault_cases()))
 def test_fault_at_each_point(shop, fault):
     check_fault_at_each_point(shop, fault)
 
