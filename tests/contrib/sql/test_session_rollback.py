@@ -214,6 +214,31 @@ def test_random_programs_end_as_in_plain_transactions(
         assert history_of(database, engine, seed, block, is_bound=is_bound) == expected, seed
 
 
+@on("postgres")
+def test_bound_session_keeps_the_objects_of_an_earlier_block(engine, raftcoord_client):
+    block = in_transaction(raftcoord_client)
+    item = Item(id=1, pieces=1)
+    with engine.connect() as connection, Session(connection) as session:
+        with block(session, False):
+            session.add(item)
+        with suppress(KeyError), block(session, False):
+            raise KeyError
+        assert inspect(item).persistent
+
+
+@on("postgres")
+def test_failure_before_the_block_cancels_a_deletion(database, engine, raftcoord_client):
+    database.do("insert into items values (1, 1)")
+    with Session(engine) as session:
+        item = session.get(Item, 1)
+        session.commit()
+        session.delete(item)
+        with pytest.raises(Malformed), sql.transaction(raftcoord_client, {"": session}):
+            pytest.fail("the block has run")
+        session.commit()
+    assert database.do("select * from items") == [(1, 1)]
+
+
 @on("postgres", "mariadb")
 def test_retries_work_inside_the_sessions_own_block(database, engine, raftcoord_client):
     """A failure reverts neither the objects of an earlier block, nor the session's transaction."""
