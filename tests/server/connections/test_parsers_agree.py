@@ -171,6 +171,13 @@ async def test_well_formed_requests(steps: list[Step], each_level: None) -> None
     await compare_paths(steps)
 
 
+@in_loop
+async def test_scenario_reaches_the_log_at_each_level(each_level: None) -> None:
+    record = await compare_paths([ACQUIRE])
+    assert record.responses.startswith(b"HTTP/1.1 200 ")
+    assert len(record.entries) == 1
+
+
 @pytest.mark.parametrize(
     ("line", "body"),
     [
