@@ -372,6 +372,29 @@ def test_a_second_block_on_a_session_cannot_roll_back_and_commit_alone(bank, var
     assert effects(bank.database) == []
 
 
+@through(*BLOCKING, *ASYNCHRONOUS, "postgres asyncpg", "postgres asyncpg connection")
+def test_step_fails_although_the_loss_was_caught(database, variant, cutter, raftcoord_cluster):
+    async def catch_loss(pool, *, refuses):
+        async with pool.request() as db, db.step(DO) as step:
+            cutter.cut_all()
+            with suppress(Exception):
+                await db.work("lost")
+            if refuses:
+                step.refuse("the work has failed")
+
+    async def main(_):
+        async with Pool(cutter.database, variant) as pool:
+            for refuses in False, True:
+                with pytest.raises(Exception) as raised:
+                    await catch_loss(pool, refuses=refuses)
+                assert raised.type.__module__ != "builtins", "not a driver's, an ORM's or our error"
+            async with pool.request() as db, db.step(DO):
+                await db.work("next")
+
+    serve(raftcoord_cluster, variant, main)
+    assert effects(database) == ["next"]
+
+
 @on("postgres", "mariadb")
 def test_djangos_atomic_fails_although_the_loss_was_caught(database, cutter):
     django = cutter.database.connect("django")

@@ -81,7 +81,9 @@ class Asyncpg(AsyncPostgres, Preparing):
 
     async def _begin_in_wrapper(self) -> bool:
         """Make SQLAlchemy begin a transaction. Return whether it did; not with autocommit."""
-        if self.in_transaction():
+        # On a closed connection, is_in_transaction() can raise AttributeError, whereas the caller's
+        # statement raises asyncpg's own error.
+        if self._is_closed() or self.in_transaction():
             return False
         await self.orm.send_begin()
         return self.in_transaction()
