@@ -227,6 +227,24 @@ def test_bound_session_keeps_the_objects_of_an_earlier_block(engine, raftcoord_c
 
 
 @on("postgres")
+def test_failure_before_the_block_drops_a_new_object(database, engine, raftcoord_client):
+    with Session(engine) as session:
+        session.add(Item(id=1, pieces=1))
+        with pytest.raises(Malformed), sql.transaction(raftcoord_client, {"": session}):
+            pytest.fail("the block has run")
+        session.commit()
+    assert database.do("select * from items") == []
+
+
+@on("postgres")
+def test_block_sees_the_row_of_an_object_from_before_it(engine, raftcoord_client):
+    with Session(engine, autoflush=False) as session:
+        session.add(Item(id=1, pieces=1))
+        with sql.transaction(raftcoord_client, {"east": session}):
+            assert session.execute(text("select * from items")).all() == [(1, 1)]
+
+
+@on("postgres")
 def test_failure_before_the_block_cancels_a_deletion(database, engine, raftcoord_client):
     database.do("insert into items values (1, 1)")
     with Session(engine) as session:
