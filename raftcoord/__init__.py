@@ -26,7 +26,7 @@ from raftcoord.errors import (
     TransactionDecided,
 )
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 # The client adds the release of its locks, for programs in which it cannot wait for the last exit
 # function. atexit calls functions in reverse order, and the client is imported lazily, perhaps only

@@ -32,8 +32,9 @@ RELEASES = (
     Release("b7cc966e", 6),
     Release("343a2add", 7),
     Release("6dc9cf54", 8),
+    Release("4cf477b2", 9),
 )
-FIRST, V0_1_0B, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, V0_7_0 = RELEASES
+FIRST, V0_1_0B, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, V0_7_0, V0_8_0 = RELEASES
 LATEST = RELEASES[-1]
 
 RENAMED_BOUNDS = {
