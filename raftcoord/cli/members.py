@@ -53,8 +53,9 @@ def show_cluster(client: Client, wait: float | None, voters: int | None, as_json
 
     Queries all --nodes and the members that they list. Exit status 1 if there is a problem, even
     one of an application, or if an address leads to another cluster. Warnings also start with `!`,
-    but exit 0: those about a missing memory budget, too little memory or processor time, or a
-    replaced file. Before you stop a node, use `cluster can-stop` instead.
+    but exit 0: those about a cluster that admits everyone or only the operator, a missing memory
+    budget, too little memory or processor time, or a replaced file. Before you stop a node, use
+    `cluster can-stop` instead.
     """
     found = _read(client, voters) if wait is None else wait_until_healthy(client, wait, voters)
     columns = {

@@ -14,6 +14,7 @@ import redis
 
 from raftcoord.client import Client, Grant, GuardFailed
 from raftcoord.contrib import sql
+from raftcoord.machine.successor import MAX_CLOCK
 from raftcoord.testing import MemoryCluster
 from tests import debian
 from tests.cluster.harness import wait_for
@@ -22,6 +23,13 @@ from tests.project.reader import examples
 
 POSTGRESQL, REDIS, KEYS = examples("docs/guides/fencing.md")
 PARTS = "create table parts as select 'bolt' as name, 100 as pieces"
+
+
+@pytest.fixture
+def raftcoord_cluster() -> Iterator[MemoryCluster]:
+    """Yield a cluster whose tokens have 16 digits, which each recipe must compare exactly."""
+    with MemoryCluster(first_token=MAX_CLOCK) as cluster:
+        yield cluster
 
 
 def load(recipe: str) -> dict[str, Any]:

@@ -9,6 +9,7 @@
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
+from datetime import UTC, datetime
 from operator import attrgetter
 from typing import Any, TypeVar
 
@@ -64,20 +65,6 @@ class Lifetime(Record, frozen=True):
 
     ttl: int
     expires: int
-
-
-class CredentialView(Struct, frozen=True, gc=False):
-    """Credential as shown to callers.
-
-    Args:
-        id: its public part.
-        created: Unix time in ms; None if it was created below feature level 5.
-        expires_in: milliseconds left; None if it never expires.
-    """
-
-    id: str
-    created: int | None
-    expires_in: int | None
 
 
 class IdentityView(Struct, frozen=True, gc=False):
@@ -185,16 +172,22 @@ class Access:
         lifetime = self.lifetimes.rows.get(credential)
         return lifetime is None or lifetime.expires > self._store.clock
 
-    def describe(self, credential: str) -> CredentialView:
-        """Return the times of a credential."""
-        lifetime = self.lifetimes.get(credential)
-        left = None if lifetime is None else max(lifetime.expires - self._store.time, 0)
-        return CredentialView(credential, self.created.get(credential), left)
-
     def intended_end(self, credential: str) -> int | None:
         """Return the Unix time in ms at which a lifetime would end if cluster time never paused."""
         created, lifetime = self.created.get(credential), self.lifetimes.get(credential)
         return None if created is None or lifetime is None else created + lifetime.ttl
+
+    def require_unexpired(self, credential: str, unix_time: float) -> None:
+        """Raise Unauthenticated if a credential's lifetime has passed on a node's wall clock.
+
+        Cluster time omits outages, and a restore turns it back. Only the node that gets a request
+        checks this, and deletes nothing: a wrong clock must not end credentials for good.
+        """
+        end = self.intended_end(credential)
+        if end is not None and end <= unix_time * 1000:
+            now = f"{datetime.fromtimestamp(unix_time, UTC):%Y-%m-%dT%H:%M:%SZ}"
+            text = f"the credential has expired; this node's clock shows {now}"
+            raise Unauthenticated(text, reason="unknown")
 
     def present(self, table: Table[str, _R]) -> Iterable[tuple[str, _R]]:
         """Return the rows of a table, without those that the current entry has deleted."""

@@ -4,7 +4,8 @@ A change that would remove the last admin is rejected. An admin that has only ce
 count, because the state machine cannot know whether they still work. Neither does a credential
 with a lifetime, so an expiry can neither lock the operators out nor turn access control off.
 
-A lifetime is measured in cluster time, so no wrong wall clock can end it early.
+A credential is deleted by cluster time, so no wrong wall clock can destroy it. Nodes may reject it
+earlier; see `Access.require_unexpired`.
 """
 
 from functools import cache

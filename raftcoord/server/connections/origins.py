@@ -7,15 +7,13 @@ and probes, published ports and load balancers need no configuration. /livez and
 Host, because Envoy's health checks send the name of its pool.
 
 Over plain HTTP to another machine, browsers send no Sec-Fetch-Site, and no Origin with a GET. That
-leaves Referer, which a page can suppress. It is checked for the simple protocol, as its GET writes.
-
-Browsers treat 0.0.0.0, [::] and [::ffff:127.0.0.1] as other machines (W3C Secure Contexts §3.1),
-although they reach this one. Only User-Agent, which such a page cannot change, then tells its
-request from curl's, so browsers may not use the simple protocol at these addresses.
+leaves Referer, which a page can suppress, and User-Agent, which it cannot change. The simple
+protocol's GET writes, so a browser may send it only with a header that shows it to be same-origin.
+The address does not help: browsers treat even 0.0.0.0 and [::ffff:127.0.0.1] as other machines
+(W3C Secure Contexts §3.1), although they reach this one.
 """
 
 from collections.abc import Iterable
-from ipaddress import ip_address
 
 from raftcoord.consensus.transport.peers import is_ip
 from raftcoord.errors import Forbidden
@@ -30,16 +28,6 @@ _TRUSTED_SITES = ("same-origin", "none")
 def is_browser(user_agent: str) -> bool:
     """Return whether a User-Agent is a browser's. PowerShell's also starts with "Mozilla"."""
     return "Gecko" in user_agent  # Chrome and Safari say "like Gecko"
-
-
-def _is_loopback_alias(authority: str) -> bool:
-    """Return whether a Host header is an unspecified or an IPv4-mapped loopback address."""
-    try:
-        address = ip_address(host_of(authority))  # a mapped address becomes IPv4
-    except ValueError:
-        return False
-    is_mapped = address.version == 4 and authority.startswith("[")
-    return address.is_unspecified or (is_mapped and address.is_loopback)
 
 
 class Origins:
@@ -82,14 +70,17 @@ class Origins:
         own_pages = (f"http://{host}/", f"https://{host}/")
         if page is not None and not page.startswith(own_pages) and self._get_writes(request):
             raise Forbidden("cross-site requests are not allowed", reason="cross-site")
-        # A page can suppress Referer. At an alias of loopback, only User-Agent is then left.
+        # A page can suppress Referer. A browser's POST always has Origin (Fetch Standard §3.2).
         if (
-            site is None
+            (site, origin, page) == (None, None, None)
+            and request.method == "GET"
             and is_browser(headers.get("User-Agent", ""))
-            and _is_loopback_alias(host or "")
             and self._get_writes(request)
         ):
-            text = f"a browser's request to {(host or '')[:200]!r} may be cross-site; use localhost"
+            text = (
+                "this request has a browser's User-Agent, so a foreign web page may have caused it;"
+                " send it with curl, or give your program a User-Agent of its own"
+            )
             raise Forbidden(text, reason="cross-site")
 
     def is_known_host(self, authority: str) -> bool:

@@ -7,6 +7,8 @@ import { state } from "./state.js";
 import { changeLanguage, number, say, t } from "./texts.js";
 
 const MAKE = "raftcoord access credential NAME";
+const BEGIN = "raftcoord access begin";
+const OPERATOR = "raftcoord access operator";
 const SECTIONS = [
   "",
   "locks",
@@ -103,6 +105,13 @@ function changeTheme() {
   }
 }
 
+function howToSignIn() {
+  const code = (text) => h("code", null, text);
+  return state.closed
+    ? say("cluster-closed", { begin: code(BEGIN), operator: code(OPERATOR) })
+    : say("credential-wanted", { command: code(MAKE) });
+}
+
 /** Render the sign-in form. `why` is set if the current credential was rejected. */
 export function signInForm(why) {
   const enter = (event) => {
@@ -114,7 +123,7 @@ export function signInForm(why) {
     "form",
     { class: "door card", onsubmit: enter },
     h("h1", { tabindex: "-1" }, t("who-are-you")),
-    h("p", null, say("credential-wanted", { command: h("code", null, MAKE) })),
+    h("p", null, howToSignIn()),
     h(
       "label",
       null,

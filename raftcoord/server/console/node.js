@@ -29,7 +29,9 @@ export function send(method, path, { body, headers = {}, signal } = {}) {
   const all = new Headers(headers);
   if (credential()) all.set("Authorization", `Bearer ${credential()}`);
   if (body !== undefined) all.set("Content-Type", "application/json");
-  return fetch(path, { method, headers: all, body, signal, cache: "no-store", redirect: "error" });
+  // Over plain HTTP, only Referer shows the node that a `GET /lock` is not cross-site.
+  const policies = { cache: "no-store", redirect: "error", referrerPolicy: "same-origin" };
+  return fetch(path, { method, headers: all, body, signal, ...policies });
 }
 
 /** Return a request as a curl command that reads the credential from a shell variable. */

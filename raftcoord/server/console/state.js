@@ -13,6 +13,8 @@ export const state = {
   seen: null,
   /** Whether the user has to sign in. */
   locked: false,
+  /** Whether that is because the cluster is new, and serves only the operator. */
+  closed: false,
 };
 
 /** Draw the current page again. */

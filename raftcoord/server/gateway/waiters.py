@@ -170,6 +170,7 @@ class LockWaiters:
         after_barrier: `ReadBatcher.after_barrier`.
         clock_lag: `Gateway.clock_lag`.
         note_round_trip: `Consensus.note_round_trip`.
+        unix_time: `Gateway.unix_time`.
 
     Attributes:
         places: those of the acquires that may wait, with `limit` as their limit.
@@ -184,6 +185,7 @@ class LockWaiters:
         after_barrier: Callable[[Callable[[int | None], None]], None],
         clock_lag: Callable[[], int],
         note_round_trip: Callable[[float], None],
+        unix_time: Callable[[], float],
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.submissions = submissions
@@ -193,6 +195,7 @@ class LockWaiters:
         self._after_barrier = after_barrier
         self._clock_lag = clock_lag
         self._note_round_trip = note_round_trip
+        self._unix_time = unix_time
         self._waits: dict[int, AcquireWait] = {}
         self._lingering: dict[int, AcquireWait] = {}
         self.closing = False
@@ -313,10 +316,14 @@ class LockWaiters:
     def _access_error(self, wait: AcquireWait) -> RaftcoordError | None:
         """Return an error if the waiter has lost access while it was queued.
 
-        The queue does not know the credential of a wait that began below feature level 5.
+        The queue does not know the credential of a wait that began below feature level 5. Nor does
+        it know this node's wall clock.
         """
+        access = self._machine.access
         try:
-            self._machine.access.check(wait.command, *wait.caller)
+            access.check(wait.command, *wait.caller)
+            if wait.caller.credential in access.lifetimes.rows:
+                access.require_unexpired(wait.caller.credential, self._unix_time())
         except (Unauthenticated, Forbidden) as error:
             return error.with_traceback(None)
         return None

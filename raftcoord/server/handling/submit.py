@@ -161,8 +161,9 @@ async def authorize(context: WriteContext, request: Request, command: AnyCommand
 def reauthorize(context: WriteContext, request: Request, command: AnyCommand) -> None:
     """Check the caller's permission for a command in the present local state.
 
-    Since the request arrived, the node may have applied a revocation. A node that is catching up
-    may also have learned that access control is on, and authenticates the request only now.
+    Since the request arrived, the node may have applied a revocation, or the credential may have
+    expired. A node that is catching up may also have learned that access control is on, and
+    authenticates the request only now.
 
     Raises:
         Unauthenticated, Forbidden: neither the command nor its result must be sent.
@@ -171,6 +172,8 @@ def reauthorize(context: WriteContext, request: Request, command: AnyCommand) ->
     if access.begun:
         if request.caller == NOBODY:
             context.auth.identify(access, request)
+        if request.caller.credential in access.lifetimes.rows:
+            context.auth.require_unexpired(access, request.caller.credential)
         access.check(command, *request.caller)
 
 

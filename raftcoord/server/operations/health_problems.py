@@ -177,6 +177,14 @@ _BELOW: Final = (
     "the memory limit of {node} is {limit_mib} MiB ({source}), but the budget of {budget_mib} MiB"
 )
 WARNINGS: Final = {
+    "admits-everyone": (
+        "the cluster admits everyone: any client that reaches it can read and change all data, and"
+        " make itself the administrator; enable access control with `raftcoord access begin`"
+    ),
+    "cluster-closed": (
+        "the cluster is new, or has lost its data, and serves only the operator: restore a backup,"
+        " or enable access control with `raftcoord access begin`"
+    ),
     "no-budget": (
         "the cluster has no memory budget, so its state can outgrow the nodes' memory: set one"
         " with " + _SET_BUDGET

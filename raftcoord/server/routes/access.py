@@ -1,6 +1,5 @@
 """/v1/access, /v1/identities and /v1/roles: management of access control."""
 
-import time
 from datetime import UTC, datetime
 from functools import partial
 from typing import Annotated, Any
@@ -22,14 +21,7 @@ from raftcoord.commands.access import (
 )
 from raftcoord.errors import Malformed, PreconditionFailed, RaftcoordError
 from raftcoord.machine.access.access import IdentityView, RoleView
-from raftcoord.server.context import (
-    AppContext,
-    ListQuery,
-    ReadQuery,
-    list_by_name,
-    read,
-    seconds_left,
-)
+from raftcoord.server.context import AppContext, ListQuery, ReadQuery, list_by_name, read
 from raftcoord.server.handling.auth import Credential, new_credential
 from raftcoord.server.handling.conditions import Condition
 from raftcoord.server.handling.problems import problem
@@ -37,6 +29,7 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import FULL_ADMIN, Route
 from raftcoord.server.handling.submit import IDEMPOTENCY_KEY, submit
+from raftcoord.server.operations.health.access import credential_seconds_left
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import cluster as schemas
 from raftcoord.validation import fields
@@ -78,7 +71,7 @@ class _Credential(Fields):
     """A new credential.
 
     Attributes:
-        ttl: its lifetime in seconds of cluster time. Without one, it lasts until it is revoked.
+        ttl: its lifetime in seconds. Without one, it lasts until it is revoked.
     """
 
     ttl: Annotated[
@@ -156,7 +149,7 @@ async def _issue(
         # Only a cluster at that level accepts a ttl, even if this node has not seen the level yet.
         has_ttl = isinstance(command, PutCredential) and command.ttl is not None
         if has_ttl or context.machine.level >= CREDENTIAL_LIFETIMES:
-            return replace(command, created=round(time.time() * 1000))
+            return replace(command, created=round(context.gateway.unix_time() * 1000))
         return command
 
     result = await submit(context, request, command, for_level=for_level)
@@ -242,11 +235,10 @@ def _identity(context: AppContext, found: IdentityView) -> schemas.Identity:
 
 
 def _times(context: AppContext, public: str) -> schemas.CredentialTimes:
-    found = context.machine.access.describe(public)
     return {
         "id": public,
-        "created": _date(found.created),
-        "expires_in": None if found.expires_in is None else seconds_left(context, found.expires_in),
+        "created": _date(context.machine.access.created.get(public)),
+        "expires_in": credential_seconds_left(context.gateway, public),
         "intended_end": _date(context.machine.access.intended_end(public)),
     }
 

@@ -14,6 +14,7 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import Untyped
 from raftcoord.server.handling.submit import IDEMPOTENCY_KEY
+from raftcoord.server.operations.health.access import access_warnings
 from raftcoord.server.operations.health.checks import (
     disk_warnings,
     is_cut_off,
@@ -46,6 +47,7 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
     """Get the leader, members and problems of the cluster, as this node sees them."""
     backlog = await context.surveyor.survey(context.gateway, context.health)
     status = context.status()
+    warnings = access_warnings(context.auth, context.machine) + warnings_of(context.machine)
     view: schemas.Cluster = {
         "cluster": status.cluster,
         "origin": status.origin or None,
@@ -74,7 +76,7 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
         "tolerated_failures": tolerated_failures(status),
         **report(
             problems_of(context, backlog, request.caller.identity),
-            warnings_of(context.machine) + disk_warnings(status) + context.extra_warnings(),
+            warnings + disk_warnings(status) + context.extra_warnings(),
         ),
     }
     return Response(view, status.revision, headers=NO_STORE)

@@ -99,8 +99,8 @@ def _view(context: AppContext, status: NodeStatus) -> schemas.Status:
 
 
 def _alarm_subject(context: AppContext, what: str) -> str:
-    """Describe an alarm. Under access control, omit the resource name: this route is public."""
-    return what.partition(" ")[0] if context.machine.access.begun else what
+    """Describe an alarm. This route is public, so omit the resource name unless all may read it."""
+    return what.partition(" ")[0] if context.auth.is_restricted(context.machine) else what
 
 
 def _peer(peer: PeerStatus) -> schemas.Peer:

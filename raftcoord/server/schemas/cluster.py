@@ -251,9 +251,9 @@ class CredentialTimes(TypedDict):
     Attributes:
         id: its public part.
         created: the time of its creation (RFC 3339); null if that was below feature level 5.
-        expires_in: seconds of cluster time that it has left; null if it never expires.
-        intended_end: its creation plus its lifetime (RFC 3339); null if it never expires. It
-            outlasts this time after a restore or an outage.
+        expires_in: seconds that it has left; null if it never expires. 0 means that it has expired
+            on this node's clock, and awaits its deletion.
+        intended_end: its creation plus its lifetime (RFC 3339); null if it never expires.
     """
 
     id: str

@@ -237,8 +237,7 @@ def test_credential_expires_in_cluster_time_also_after_restore() -> None:
     teams.machine.restore(successor.found_cluster("old"))
     teams.time = HOUR - 1
     assert teams.by("ann3", OpenSession(HOUR)).id
-    described = teams.machine.access.describe("ann3")
-    assert (described.created, described.expires_in) == (1_234, 1)
+    assert teams.machine.access.intended_end("ann3") == 1_234 + HOUR
     teams.time = HOUR
     assert type(teams.by("ann3", OpenSession(HOUR))) is Unauthenticated
     assert sorted(teams.machine.access.credentials_of("ann")) == ["ann1", "ann2"]

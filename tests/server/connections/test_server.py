@@ -253,16 +253,15 @@ FIREFOX = "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.
 POWERSHELL = "Mozilla/5.0 (Linux; Ubuntu 24.04; en-US) PowerShell/7.4.6"
 
 
-@pytest.mark.parametrize(
-    "host", ["0.0.0.0", "[::]", "[::ffff:7f00:1]", "[::ffff:127.0.0.2]", "[::ffff:0:0]"]
-)
+@pytest.mark.parametrize("host", ["0.0.0.0", "[::ffff:7f00:1]", "10.0.0.1", "node-1.example"])
 @in_loop
-async def test_a_browser_cannot_acquire_a_lock_at_an_alias_of_loopback(host: str) -> None:
-    """At these addresses, a page can make a browser send neither Sec-Fetch-Site nor Referer."""
+async def test_a_foreign_page_cannot_acquire_a_lock(host: str) -> None:
+    """Over plain HTTP, a page can make a browser send neither Sec-Fetch-Site nor Referer."""
     async with served() as server:
 
-        async def status(target: str, agent: str, at: str = host) -> int:
-            return (await server.get(target, {"Host": f"{at}:9000", "User-Agent": agent})).status
+        async def status(target: str, agent: str, **more: str) -> int:
+            headers = {"Host": f"{host}:9000", "User-Agent": agent, **more}
+            return (await server.get(target, headers)).status
 
         target = "/lock?expire=9&value=v&key="
         assert [await status(f"{target}a", agent) for agent in (CHROME, FIREFOX)] == [403, 403]
@@ -270,7 +269,11 @@ async def test_a_browser_cannot_acquire_a_lock_at_an_alias_of_loopback(host: str
         assert await status("/v1/locks", CHROME) == 200
         assert await status(f"{target}b", "curl/8.5.0") == 200
         assert await status(f"{target}c", POWERSHELL) == 200
-        assert await status(f"{target}d", CHROME, "127.0.0.1") == 200  # some libraries imitate it
+        assert await status(f"{target}d", CHROME, Referer=f"http://{host}:9000/docs") == 200
+        assert await status(f"{target}e", CHROME, **{"Sec-Fetch-Site": "none"}) == 200
+        prepare = {"key": "a", "expire": 9, "value": "v"}  # a browser would add Origin
+        imitating = await server.request("POST", "/transaction", prepare, {"User-Agent": CHROME})
+        assert imitating.status == 200
 
 
 @in_loop

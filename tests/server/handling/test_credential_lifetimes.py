@@ -8,14 +8,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftcoord.server.operations.certificates import expiry
-from tests.server.handling.access_helpers import ApiClient, identity, locked_down
+from raftcoord.server.handling.auth import Auth
+from tests.server.connections.test_access import streamed
+from tests.server.handling.access_helpers import SECRET, ApiClient, identity, locked_down
 from tests.server.handling.credential_lifetimes_helpers import (
     issue,
     problems,
 )
-from tests.server.harness import in_loop, raise_level, served, until
+from tests.server.harness import Harness, in_loop, raise_level, served, until
 from tests.server.operations.health_helpers import metric
+from tests.server.routes.etcd_helpers import Etcd
 
 DAY = 86_400
 
@@ -66,13 +68,53 @@ async def test_health_warns_before_the_end(ttl: int, warning: int) -> None:
         assert not await problems(admin)
 
 
+def set_clock(server: Harness, days_ahead: float) -> None:
+    """Put the wall clock ahead of cluster time, as an outage or a restore does."""
+
+    def unix_time() -> float:
+        return time.time() + days_ahead * DAY
+
+    object.__setattr__(server.context, "auth", Auth(SECRET, unix_time=unix_time))
+    server.gateway.unix_time = server.gateway.acquires._unix_time = unix_time
+
+
 @in_loop
-async def test_wall_clock_warns_but_ends_no_credential(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The calendar is ahead after an outage or a restore, or because a clock has jumped."""
-    async with locked_down() as (_, admin):
-        _, client = await issue(admin, "root", DAY)
-        monkeypatch.setattr(expiry, "time", SimpleNamespace(time=lambda: time.time() + 9 * DAY))
+async def test_credential_expires_by_the_wall_clock() -> None:
+    async with locked_down() as (server, admin):
+        public, client = await issue(admin, "root", DAY)
+        secret = client.headers["Authorization"].removeprefix("Bearer ")
+        set_clock(server, 0.9)
         assert await problems(client)
+        own = (await client("GET", "/v1/access")).json()["credential"]
+        assert 0 < own["expires_in"] <= DAY / 10
+        set_clock(server, 1.1)
+        assert "this node's clock" in (await client.acquire("a")).json()["detail"]
+        ((code, _),) = await streamed(server, admin, ("GET", "/v1/locks", None, client.headers))
+        assert code == 401
+        assert await Etcd(server, secret)("kv/range", key=b"a") == (401, 16)
+        assert await Etcd(server)("auth/authenticate", name="root", password=secret) == (400, 3)
+        (listed,) = (await admin("GET", "/v1/identities")).json()["identities"]
+        assert {one["id"]: one["expires_in"] for one in listed["credential_times"]}[public] == 0
+        assert not await problems(admin)
+        set_clock(server, 0)
+        assert (await client.acquire("a")).status == 200, "a wrong clock destroys no credential"
+
+
+@in_loop
+async def test_expiry_by_the_wall_clock_ends_waits_and_watches() -> None:
+    async with locked_down() as (server, admin):
+        _, client = await issue(admin, "root", DAY)
+        await admin.acquire("a", owner="first", ttl=3_600)
+        waiting = asyncio.create_task(client.acquire("a", wait=3_600))
+        await until(lambda: server.machine.locks.get("a").queue == 1)
+        watch = await Etcd(server, client.headers["Authorization"]).watch(key=b"k")
+        assert (await watch())["created"]
+        set_clock(server, 2)
+        await admin("DELETE", "/v1/locks/a")
+        assert (await waiting).status == 401
+        await until(lambda: not server.machine.locks.table.get("a"))
+        await Etcd(server, admin.headers["Authorization"]).put(b"k")
+        assert (await watch())["error"]["http_code"] == 401
 
 
 @in_loop

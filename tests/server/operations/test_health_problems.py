@@ -22,6 +22,7 @@ from raftcoord.server.operations.health.shares import FullShare
 from raftcoord.server.operations.health_problems import TEMPLATES, HealthProblem
 from raftcoord.server.operations.leader.disk_monitor import DiskMonitor
 from raftcoord.testing.node import LocalNode
+from tests.server.handling.closed_helpers import every_access_warning
 from tests.server.handling.credential_lifetimes_helpers import every_credential_problem
 from tests.server.harness import in_loop, served
 from tests.server.operations.health_helpers import configure, every_state_problem, metric
@@ -70,6 +71,7 @@ def test_a_check_can_report_each_declared_problem(
         every_memory_problem,
         every_process_problem,
         every_credential_problem,
+        every_access_warning,
     ):
         asyncio.run(every())
     assert reported == TEMPLATES.keys()

@@ -14,6 +14,7 @@ export async function loadCluster() {
   } catch (error) {
     if (!(error instanceof Refused && error.status === 401)) throw error;
     state.locked = true;
+    state.closed = error.problem.reason === "closed";
   }
   state.cluster = !state.locked && may("read", "cluster") ? await ask("GET", "/v1/cluster") : null;
 }

@@ -16,7 +16,7 @@ from raftcoord.machine.store.alarms import Alarm
 from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.operations.certificates.expiry import credential_expiries
+from raftcoord.server.operations.health.access import credential_expiries
 from raftcoord.server.operations.health.backlog import Backlog, Failures, Handoffs, backup_age
 from raftcoord.server.operations.health.capacity import (
     NEARLY_FULL,
@@ -238,7 +238,7 @@ def _handoff_problems(handoffs: Handoffs, may_read: MayRead) -> Iterator[HealthP
 
 def _credential_problems(context: HealthSources, may_read: MayRead) -> Iterator[HealthProblem]:
     machine = context.machine
-    due = [one for one in credential_expiries(machine, context.gateway.clock_lag()) if one.is_due]
+    due = [one for one in credential_expiries(context.gateway) if one.is_due]
     if due:
         first = min(due)
         names = first.id, machine.access.credentials[first.id].identity

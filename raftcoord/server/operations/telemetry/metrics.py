@@ -27,7 +27,8 @@ from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.flow.quotas import Quotas
 from raftcoord.server.flow.start_queue import StartQueue
 from raftcoord.server.operations.audit.log import Audit
-from raftcoord.server.operations.certificates.expiry import FILES, Expiry, credential_expiries
+from raftcoord.server.operations.certificates.expiry import FILES, Expiry
+from raftcoord.server.operations.health.access import credential_expiries
 from raftcoord.server.operations.health.backlog import (
     Backlog,
     Failures,
@@ -435,7 +436,7 @@ def _maintenance(context: MetricSources) -> Iterator[Metric]:
         first = min((expiry.at for expiry in expiries if expiry.file == file), default=inf)
         remaining.add_metric((file,), first - time.time())
     yield remaining
-    credentials = list(credential_expiries(context.machine, context.gateway.clock_lag()))
+    credentials = list(credential_expiries(context.gateway))
     left, due = (
         min((one.left for one in credentials), default=inf),
         sum(one.is_due for one in credentials),

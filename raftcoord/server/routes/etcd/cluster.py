@@ -34,8 +34,8 @@ async def get_health(context: AppContext, request: Request) -> Response:
 async def list_members(context: AppContext, request: Request, message: Message) -> Body:
     """List the members. Patroni replaces its configured hosts by their `clientURLs`.
 
-    The route is public, because Patroni 4.0 requests it before its login. Under access control it
-    omits `peerURLs`: /v1/status does not show the peer address of the node itself.
+    The route is public, because Patroni 4.0 requests it before its login. Unless the node admits
+    everyone, it omits `peerURLs`: /v1/status does not show the peer address of the node itself.
     """
     transport = request.transport
     is_secure = transport is not None and transport.get_extra_info("ssl_object") is not None
@@ -43,7 +43,7 @@ async def list_members(context: AppContext, request: Request, message: Message) 
     members = []
     for name, member in members_of(context.status()).items():
         shown: dict[str, Any] = {"ID": numeric_id(name), "name": name}
-        if not context.machine.access.begun:
+        if not context.auth.is_restricted(context.machine):
             shown["peerURLs"] = [f"{scheme}://{member.peer}"]
         shown["clientURLs"] = [f"{scheme}://{member.http}"]
         members.append(shown if member.voter else shown | {"isLearner": True})

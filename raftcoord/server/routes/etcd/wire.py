@@ -66,6 +66,11 @@ _ERRORS: Final = {
         Code.INVALID_ARGUMENT,
         "authentication failed, invalid user ID or password",
     ),
+    # gRPC carries only this text. After "invalid auth token", clients would just log in again.
+    "unauthenticated:closed": (
+        Code.UNAUTHENTICATED,
+        "the cluster is new, and serves only the operator until `raftcoord access begin`",
+    ),
     "unauthenticated": (Code.UNAUTHENTICATED, "invalid auth token"),
     "no-leader": (Code.UNAVAILABLE, "no leader"),
     "slow-reader": (Code.RESOURCE_EXHAUSTED, "the client has stopped reading"),
