@@ -72,7 +72,7 @@ class LocalCluster(Nodes):
                     text = text.replace(f'"{known}"', f'"{known.replace(HOST, host)}"')
             text = text.replace(f'host = "{HOST}"', f'host = "{hosts[node]}"')
             write_whole(launch.place.config, text)
-            launch.flags.append("--allow-plaintext")
+            launch.flags += ["--allow-plaintext", "--http-anonymous"]
             self.addresses[node] = f"{hosts[node]}:{launch.place.port}"
 
     def start_all(self) -> None:
