@@ -99,20 +99,19 @@ def _init(folder: Path, nodes: Names, clients: Names, hosts: Names, days: int) -
                 raise ConfigInvalid(f"{file} already exists and was not changed", field="folder")
     others = _existing_nodes(folder, nodes)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    now = datetime.now(UTC)
     authority = _authority(folder)
-    end = min(now + timedelta(days=days), authority.certificate.not_valid_after_utc)
+    begin, end = validity(authority, days)
     # A node's id may appear only in its own certificate, even if it is also a host name.
     names = dict.fromkeys(
         (*LOCAL_HOSTS, *(host for host in hosts if host not in (*nodes, *others)))
     )
     more: list[str] = []
     for node in dict.fromkeys(nodes):
-        made = authority.issue(node, names, now - BACKDATE, end)
+        made = authority.issue(node, names, begin, end)
         _write_pair(folder, node, made)
         more = [name for name in dns_names(made[0]) if name not in (node, *LOCAL_HOSTS)]
     for client in dict.fromkeys(clients):
-        _write_pair(folder, client, authority.issue_client(client, now - BACKDATE, end))
+        _write_pair(folder, client, authority.issue_client(client, begin, end))
     return more
 
 
@@ -171,10 +170,16 @@ def read_authority(certificate: bytes, key: bytes, folder: Path) -> Authority:
 
     try:
         return Authority.read(certificate, key)
-    except (ValueError, TypeError) as error:
+    except ValueError as error:
         files = f"{folder / 'ca.pem'} and {folder / 'ca.key'}"
-        text = f"{files} are not a CA created by this command: {error}"
+        text = f"{files} are not a usable CA: {error}"
         raise ConfigInvalid(text, field="folder") from error
+
+
+def validity(authority: Authority, days: int) -> tuple[datetime, datetime]:
+    """Return when a new certificate begins and ends. It does not outlast its CA."""
+    now = datetime.now(UTC)
+    return now - BACKDATE, min(now + timedelta(days), authority.certificate.not_valid_after_utc)
 
 
 def _authority(folder: Path) -> Authority:

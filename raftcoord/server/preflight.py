@@ -28,6 +28,7 @@ from raftcoord.server.operations.certificates.loading import (
     Certificates,
     NotValidNow,
     is_valid_for,
+    strict_rejection,
 )
 from raftcoord.server.operations.telemetry.traces import open_traces
 from raftcoord.server.process import exit_code_of, node_settings
@@ -121,6 +122,11 @@ def _check_certificate(config: Config) -> Iterator[str]:
         yield f"{config.id} would wait before it starts: {error.detail}"
         return
     yield from (problem.text for problem in certificates.problems())
+    if (reason := strict_rejection(config.tls)) is not None:
+        yield (
+            f"clients on Python 3.13 or newer reject {config.tls.cert} or its CA ({reason}):"
+            ' see "Use your own CA" in the manual'
+        )
     own, _ = split_address(config.members[config.id][1])
     for host in dict.fromkeys((own, *config.http.hosts)):
         if not is_valid_for(config.tls, normalize(host)):

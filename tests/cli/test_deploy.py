@@ -9,6 +9,7 @@ import shutil
 import socket
 import stat
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from raftcoord.server.config.config import load
 from raftcoord.server.operations.certificates.loading import is_valid_for
 from tests.cli.backups.files import write_backup
 from tests.cli.helpers import run
+from tests.released import V0_8_0, released_build
 
 pytest.importorskip("cryptography")
 
@@ -163,7 +165,7 @@ def test_the_key_of_another_ca_is_refused():
     run("deploy", "init", "orders", *HOSTS)
     run("deploy", "init", "other", *HOSTS)
     shutil.copy("other/ca.key", "orders")
-    assert "was not signed" in run("deploy", "add", "orders", "10.0.0.4", code=78)
+    assert "belongs to another CA" in run("deploy", "add", "orders", "10.0.0.4", code=78)
     assert sorted(os.listdir("orders/hosts")) == ["n1", "n2", "n3"]
 
 
@@ -221,3 +223,40 @@ def test_a_backup_can_begin_a_cluster_on_other_hosts_with_the_same_keys():
 def test_a_missing_parent_folder_is_named():
     output = run("deploy", "init", "orders", *HOSTS, "--folder", "my sites/orders", code=64)
     assert "the folder my sites does not exist" in output
+
+
+def operator_credential(folder):
+    return run("access", "operator", "--config", f"{folder}/hosts/n1/etc/node.toml")
+
+
+def test_the_operators_shell_begins_with_the_operator_credential():
+    run("deploy", "init", "orders", *HOSTS)
+    found = shell('. orders/operator.sh; cat "$RAFTCOORD_CREDENTIAL_FILE"')
+    assert found == operator_credential("orders")
+    assert not config("n1").has_first_token, "tokens must start at the clock"
+    assert not config("n1").http.anonymous
+
+
+def test_a_successor_gets_the_operator_credential_of_the_present_secret():
+    run("deploy", "init", "orders", *HOSTS)
+    for file in Path().glob("orders/hosts/*/etc/secret"):
+        file.write_text("0123456789abcdef\n")
+    run("deploy", "rename", "orders", "orders-2")
+    assert Path("orders-2/admin.credential").read_text() == operator_credential("orders")
+
+
+@pytest.mark.slow
+def test_all_commands_accept_a_folder_of_0_8_0():
+    environment = {**os.environ, "PYTHONPATH": str(released_build(V0_8_0))}
+    words = ("deploy", "init", "orders", *HOSTS, "--host", "10.0.9.9")
+    subprocess.check_output([sys.executable, "-Pm", "raftcoord", *words], env=environment)
+    assert Path("orders/admin.credential").read_text() == ""
+    write_backup(Path("orders.snap"))
+    run("deploy", "add", "orders", "10.0.0.4")
+    run("deploy", "renew", "orders")
+    run("deploy", "rename", "orders", "renamed")
+    run("deploy", "restore", "orders", "restored", "orders.snap")
+    run("deploy", "init", "drill", *HOSTS, "--keys", "orders", "--backup", "orders.snap")
+    for folder in ("renamed", "restored", "drill"):
+        assert Path(folder, "admin.credential").read_text() == operator_credential("orders")
+    assert all(is_valid_for(config(node, "restored").tls, "10.0.9.9") for node in ("n1", "n4"))

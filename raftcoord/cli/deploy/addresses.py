@@ -3,7 +3,7 @@
 import ipaddress
 import re
 import socket
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import combinations
 
 from raftcoord.cli.certs import LOCAL_HOSTS
@@ -105,6 +105,16 @@ def require_own_names(members: Mapping[str, str], shared: Iterable[str]) -> None
             raise refusal(
                 f"the id {node} is also a host name of another node, which could then pose as"
                 f" {node}: choose another id"
+            )
+
+
+def require_no_other_id(node: str, names: Collection[str], members: Iterable[str]) -> None:
+    """Raise Malformed if the names in a node's certificate include another member's id."""
+    for other in members:
+        if other != node and other.lower() in map(str.lower, names):
+            raise refusal(
+                f"with the name {other} in its certificate, {node} could pose as {other}: remove"
+                f" that name from its node.toml, delete {node}.pem, and run `deploy renew`"
             )
 
 

@@ -6,6 +6,10 @@
 
 The hosts' folders are the only record of the members, so deleting one removes its member from later
 commands. A folder gets its name only when it is complete.
+
+A certificate and its key must change together, but a rename replaces only one file. `replacing`
+therefore first completes the subfolder `.pending`, and then moves its files into place. After a
+crash, the next command that reads the folder moves the rest.
 """
 
 import os
@@ -17,14 +21,18 @@ from pathlib import Path
 
 from raftcoord import system
 from raftcoord.cli.deploy.addresses import refusal
+from raftcoord.cli.posix import sync_folder
 from raftcoord.server.config.config import Config, load
 
 Files = dict[str, bytes]
 """The content of each file, by its path in a folder."""
 
+_PENDING = ".pending"
+
 
 def read_hosts(folder: Path) -> dict[str, Config]:
     """Return each host's configuration, by id. Raises Malformed or ConfigInvalid."""
+    _move_pending(folder)
     hosts = folder / "hosts"
     found = sorted(hosts.glob("*/etc/node.toml"))
     configs = {file.parts[-3]: load(str(file), {}) for file in found}
@@ -71,9 +79,32 @@ def creating(folder: Path, files: Mapping[str, bytes], beside: Path) -> Iterator
             _write(draft / name, content)
         yield draft
         require_absent(folder)
+        for subfolder, _, _ in os.walk(draft):
+            sync_folder(Path(subfolder))
         draft.rename(folder)
+        sync_folder(folder.parent)
     finally:
         shutil.rmtree(draft, ignore_errors=True)
+
+
+@contextmanager
+def replacing(folder: Path, files: Mapping[str, bytes]) -> Iterator[Path]:
+    """Replace all these files of a cluster's folder, or none. Yield their draft, for a check."""
+    with creating(folder / _PENDING, files, folder) as draft:
+        yield draft
+    _move_pending(folder)
+
+
+def _move_pending(folder: Path) -> None:
+    pending = folder / _PENDING
+    if not pending.is_dir():
+        return
+    for file in sorted(filter(Path.is_file, pending.rglob("*"))):
+        target = folder / file.relative_to(pending)
+        if target.parent.is_dir():  # the operator may have removed the member since a crash
+            file.replace(target)
+            sync_folder(target.parent)
+    shutil.rmtree(pending)
 
 
 def _write(file: Path, content: bytes) -> None:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftcoord import inputs
-from raftcoord.cli.certs import BACKDATE, LOCAL_HOSTS
+from raftcoord.cli.certs import LOCAL_HOSTS, validity
+from raftcoord.cli.credential_files import is_operator_credential
 from raftcoord.cli.deploy import texts
 from raftcoord.cli.deploy.folder import Files, read_files, within
 from raftcoord.network import split_address
@@ -61,7 +61,7 @@ class Cluster:
             }
         )
 
-    def successor_files(self, former: Path) -> Files:
+    def successor_files(self, former: Path, secret: bytes) -> Files:
         """Return the keys and the hosts' folders of the cluster in `former`, for this one."""
         kept = ("ca.pem", "ca.key", "admin.credential")
         files = {name: data for name, data in read_files(former).items() if name in kept}
@@ -69,7 +69,11 @@ class Cluster:
             others = read_files(former / "hosts" / node / "etc")
             settings = texts.without_cluster(inputs.decode(others["node.toml"]))
             files |= within(f"hosts/{node}", self.host_files(node, settings, others))
-        return {"admin.credential": b""} | files
+        credential = files.get("admin.credential", b"")
+        # An operator credential there may be that of an earlier secret.
+        if not credential.strip() or is_operator_credential(credential):
+            files["admin.credential"] = texts.admin_credential(secret).encode()
+        return files
 
 
 @dataclass(frozen=True)
@@ -101,11 +105,9 @@ class NewNodes:
         Args:
             known: the IP addresses of `host`, if it was looked up.
         """
-        now = datetime.now(UTC)
-        end = min(now + timedelta(days=self.days), self.authority.certificate.not_valid_after_utc)
         names = dict.fromkeys((host, *self.shared_hosts, *LOCAL_HOSTS))
         names.pop(node, None)  # `issue` adds it
-        certificate, key = self.authority.issue(node, names, now - BACKDATE, end)
+        certificate, key = self.authority.issue(node, names, *validity(self.authority, self.days))
         # A node on "::" accepts IPv4 too, but cannot start on a host without IPv6.
         listen = "::" if any(":" in address for address in (host, *known)) else "0.0.0.0"
         settings = texts.node_sections(node, listen, self.ports, self.shared_hosts)

@@ -7,6 +7,8 @@ from collections.abc import Mapping, Sequence
 from importlib import resources
 from pathlib import Path
 
+from raftcoord.server.handling.auth import operator_credential
+
 Members = Mapping[str, tuple[str, str]]
 """The peer and HTTP address of each member, by id."""
 
@@ -91,6 +93,17 @@ export RAFTCOORD_CA={shlex.quote(str(folder / "ca.pem"))}
 export RAFTCOORD_CREDENTIAL_FILE={shlex.quote(str(folder / "admin.credential"))}
 unset RAFTCOORD_CREDENTIAL
 """
+
+
+def admin_credential(secret: bytes) -> str:
+    """Return the first admin.credential, which `access begin` replaces."""
+    return f"{operator_credential(secret.strip())}\n"
+
+
+def with_host(script: bytes, host: str) -> bytes:
+    """Return an install.sh for a host with this address."""
+    line = f"host={shlex.quote(host)}".encode()
+    return re.sub(rb"(?m)^host=\S*", lambda _: line, script, count=1)
 
 
 def shipped(file: str, **values: str) -> str:

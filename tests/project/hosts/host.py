@@ -144,6 +144,8 @@ class Host(Shell):
             lines.append(f"mount --bind -o ro {shlex.quote(str(source))} run/{name}")
         own = ("run", "etc", "opt", "var/lib", "var/log", "root")
         lines += [f"mount --no-canonicalize --rbind {folder} /{folder}" for folder in own]
+        # install.sh runs Python without variables, as the service would.
+        lines.append("echo /run/python/lib > /etc/ld.so.conf.d/python.conf; ldconfig -X")
         return ["unshare", "--mount", "--net", "sh", "-ec", "\n".join([*lines, "exec cat"])]
 
     def _connect(self, inside: list[str]) -> None:

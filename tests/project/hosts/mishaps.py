@@ -7,7 +7,15 @@ from io import BytesIO
 
 from cluster.harness.waiting import wait_for
 from raftcoord import __version__
-from tests.project.hosts.procedures import DEPLOYMENT, RUNBOOKS, UPGRADES, expect_state
+from tests.project.hosts.host import Host
+from tests.project.hosts.procedures import (
+    DEPLOYMENT,
+    RUNBOOKS,
+    UPGRADES,
+    expect_state,
+    is_accepted,
+    operator_credential,
+)
 from tests.project.hosts.site import NODES, WHEEL, Site
 from tests.project.hosts.steps import steps_under
 from tests.project.runner import ROOT
@@ -34,6 +42,7 @@ def repeated_installation(site: Site) -> None:
     stray = site["n4"]
     site.workstation.run(f"scp -r orders/hosts/n1 {WHEEL} root@10.0.0.4:")
     assert "needs Python 3.11" in stray.run("PYTHON=python3.99 sh n1/install.sh", fails=True)
+    expect_unusable_pythons_refused(stray)
     stray.run("echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind")  # as for keepalived
     assert "is for 10.0.0.1" in stray.run(f"sh n1/install.sh {WHEEL}", fails=True)
     assert not (stray.root / "etc/raftcoord").exists()
@@ -70,6 +79,41 @@ def repeated_installation(site: Site) -> None:
     assert "holds no data" in n3.journal
     n3.run("sh n3/install.sh")
     site.workstation.run("raftcoord cluster show --wait 2m")
+    reinstall_after_total_loss(site)
+
+
+def reinstall_after_total_loss(site: Site) -> None:
+    """The new cluster admits only the operator, and its tokens are above the old ones."""
+    with site.client() as client, client.lock("a") as old:
+        pass
+    for name in NODES:
+        site[name].crash()
+    for name in NODES:
+        site[name].run(f"rm -r /var/lib/raftcoord; sh {name}/install.sh")
+    site.settle()
+    assert not is_accepted(site, site.credential())
+    assert not is_accepted(site, "")
+    site.workstation.run(f"export RAFTCOORD_CREDENTIAL={operator_credential(site)}")
+    expect_state(site, set(), old.token)
+
+
+def expect_unusable_pythons_refused(host: Host) -> None:
+    """Try links to the host's Python. The unit hides /root even if every user may enter it."""
+    python = host.run("python3 -c 'import sys; print(sys.executable)'").strip()
+    install = f"FORWARDED=10.0.0.1 sh n1/install.sh {WHEEL}"
+    host.run(
+        f"mkdir -m 700 /opt/private; ln -s {python} /opt/private/python; ln -s {python} python"
+    )
+    output = host.run(f"PYTHON=/opt/private/python {install}", fails=True)
+    assert "user cannot run the Python /opt/private/python" in output
+    host.run("chmod 755 /root; ln -s /root/python /opt/link")
+    for link in ("/root/python", "/opt/link"):
+        assert "its unit hides /root" in host.run(f"PYTHON={link} {install}", fails=True)
+    assert not list(host.root.glob("*/raftcoord"))
+
+    host.run("install -D /bin/true /opt/private/bin/raftcoord; ln -s private /opt/raftcoord")
+    assert "Move /opt/raftcoord away" in host.run(install, fails=True)
+    host.run("rm /opt/raftcoord")
 
 
 def repeated_restore(site: Site) -> None:
@@ -156,7 +200,7 @@ def upgrade_from_0_7_0(site: Site) -> None:
 
     site.workstation.run(
         "raftcoord deploy init orders 10.0.0.1 10.0.0.2 10.0.0.3 --keys .\n"
-        "echo $RAFTCOORD_CREDENTIAL > orders/admin.credential; cp before-upgrade.snap orders.snap"
+        "cp before-upgrade.snap orders.snap"
     )
     for name in NODES:
         site[name].run("systemctl stop raftcoord")

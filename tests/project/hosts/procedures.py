@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import ssl
 import stat
 import subprocess
 import sys
@@ -13,7 +14,7 @@ import yaml
 from cluster.harness.waiting import wait_for
 from raftcoord.client import Client
 from raftcoord.server.app import ALL
-from tests.cli.backups.files import write_backup
+from tests.cli.backups.files import backdate
 from tests.project.hosts.site import NODES, Site
 from tests.project.hosts.steps import DOCS, blocks_of
 from tests.project.saga_runbook import saga_blocks
@@ -21,6 +22,7 @@ from tests.server.handling.access_helpers import ANY_IDENTITY, OPEN, QUERIES, bo
 
 DEPLOYMENT, RUNBOOKS = "operate/deploy.md", "operate/runbooks.md"
 SECURITY, UPGRADES = "operate/security.md", "operate/upgrades.md"
+CERTIFICATES = "operate/certificates.md"
 DAY = 86_400
 
 
@@ -41,7 +43,7 @@ def all_procedures(site: Site) -> None:
     with site.client() as client, client.lock("held", ttl=30):  # raises if the lock is lost
         site.follow(RUNBOOKS, "Add a node")
         site.follow(RUNBOOKS, "Remove a node")
-        site.follow(SECURITY, "Renew a certificate")
+        renew_certificates(site)
         site.follow(RUNBOOKS, "Restart a node")
         site.follow(UPGRADES, "Upgrade")
         site.settle()
@@ -79,14 +81,14 @@ def schedule_backups(site: Site) -> None:
     """Run the systemd service and the CronJob, and leave the former's backup as orders.snap."""
     host = site["backup"]
     folder = host.root / "var/lib/raftcoord-backups"
-    add_old_backups(folder)
+    add_old_backups(site, folder)
     site.follow(RUNBOOKS, "Schedule backups")
     shutil.copy(new_backup_in(folder), site.workstation.home / "orders.snap")
     assert backup_ages(site)[0] < DAY, "the cluster must have recorded the backup"
 
     _, job = yaml.safe_load_all((DOCS / "deploy/kubernetes/backup.yaml").read_text())
     (container,) = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
-    add_old_backups(host.home / "volume")
+    add_old_backups(site, host.home / "volume")
     setup = "set -a; . /etc/raftcoord/backup.env; PATH=$PATH:/opt/raftcoord/bin"
     host.run(f"{setup}\n(cd volume; {container['command'][-1]})")
     new_backup_in(host.home / "volume")
@@ -110,10 +112,13 @@ def expect_only_backups_allowed(site: Site, credential: str) -> None:
         assert status == 403, f"{named(route)}: {text}"
 
 
-def add_old_backups(folder: Path) -> None:
+def add_old_backups(site: Site, folder: Path) -> None:
     folder.mkdir()
+    download = site.workstation.home / "old.snap"
+    if not download.exists():  # through a pipe, so that the cluster does not record it
+        site.workstation.run("raftcoord snapshot save - | cat > old.snap")
     for days in (4, 5, 6, 8):
-        write_backup(folder / f"{days}-days.snap", days_old=days)
+        backdate(Path(shutil.copy(download, folder / f"{days}-days.snap")), days)
 
 
 def new_backup_in(folder: Path) -> Path:
@@ -154,6 +159,15 @@ def is_accepted(site: Site, credential: str) -> bool:
     status, text = site.request(credential.strip(), "GET", "/v1/access")
     assert status in (200, 401), text
     return status == 200
+
+
+def renew_certificates(site: Site) -> None:
+    def presented(name: str) -> str:
+        return ssl.get_server_certificate((site[name].address, 8080))
+
+    old = {name: presented(name) for name in NODES}
+    site.follow(CERTIFICATES, "Renew the certificates")
+    wait_for(lambda: all(presented(name) != old[name] for name in NODES), "the new certificates")
 
 
 def change_secret(site: Site) -> None:

@@ -8,8 +8,7 @@
 set -eu
 umask 022
 
-# With --auto and --join, a node that has no data copies the cluster's state before it votes.
-# --auto also creates the cluster, but only if all members in node.toml respond and none has data.
+# --join joins the cluster. --auto also creates it, but only if all members in node.toml respond and none has data.
 start=@START@
 host=@HOST@
 
@@ -38,6 +37,35 @@ with contextlib.suppress(OSError):
 sys.exit(1)
 END
 }
+# The virtual environment links to this interpreter, so the node needs it at every start.
+require_usable_python() {
+    "${PYTHON:-python3}" -c 'import sys; sys.exit(sys.version_info < (3, 11))' ||
+        fail "raftcoord needs Python 3.11 or newer: name it in the variable PYTHON"
+    python=$("${PYTHON:-python3}" -c 'import sys; print(sys._base_executable)')
+    remedy="Name a Python under /usr or /opt in the variable PYTHON. Nothing was changed."
+    hidden=$(hidden_folder)
+    [ -z "$hidden" ] || fail "the service cannot run the Python $python, because its unit hides $hidden.
+$remedy"
+    runs_as_node "$python" -I -c 'import ssl' ||
+        fail "the node's user cannot run the Python $python with its module ssl.
+$remedy"
+}
+# Prints the folder, if any, that the Python needs and that ProtectHome or PrivateTmp hide from the node.
+hidden_folder() {
+    "${PYTHON:-python3}" - <<'END'
+import pathlib, sys
+needed = [pathlib.Path(sys.base_prefix), pathlib.Path(sys._base_executable)]
+while needed[-1].is_symlink():
+    needed.append(needed[-1].parent.resolve() / needed[-1].readlink())
+folders = [folder.resolve() for path in needed for folder in (path, *path.parents)]
+for hidden in map(pathlib.Path, ("/home", "/root", "/run/user", "/tmp", "/var/tmp")):
+    if any(folder.is_relative_to(hidden.resolve()) for folder in folders):
+        print(hidden)
+        break
+END
+}
+# Until the node's user exists, nobody stands in for it.
+runs_as_node() { (cd / && runuser -u "$(id -un raftcoord 2> /dev/null || echo nobody)" -- env -i "$@" > /dev/null); }
 start_over="Check that this folder is for this host. To replace the host's node, stop it, and move
 /etc/raftcoord and /var/lib/raftcoord away."
 
@@ -46,10 +74,16 @@ require_same id
 [ -n "${FOR_RESTORE:-}" ] || require_same name
 [ ! -e /etc/raftcoord/secret ] || cmp -s "$here/etc/secret" /etc/raftcoord/secret ||
     fail "/etc/raftcoord/secret is not the one in this folder. $start_over"
-[ -x /opt/raftcoord/bin/raftcoord ] && [ -e /etc/raftcoord/node.toml ] ||
-    "${PYTHON:-python3}" -c 'import sys; sys.exit(sys.version_info < (3, 11))' ||
-    fail "raftcoord needs Python 3.11 or newer: name it in the variable PYTHON"
+if [ -x /opt/raftcoord/bin/raftcoord ]; then
+    runs_as_node /opt/raftcoord/bin/raftcoord --version ||
+        fail "the node's user cannot run /opt/raftcoord/bin/raftcoord or its Python. Move /opt/raftcoord away,
+and run this again with a Python under /usr or /opt in the variable PYTHON."
+else
+    require_usable_python
+fi
 # Two hosts with one node's id would both vote in its name.
+[ -e /etc/raftcoord/node.toml ] || command -v "${PYTHON:-python3}" > /dev/null ||
+    fail "there is no ${PYTHON:-python3}: name a Python in the variable PYTHON"
 [ -e /etc/raftcoord/node.toml ] || [ "${FORWARDED:-}" = "$host" ] || has_address "$host" ||
     fail "this folder is for $host, which is not an address of this host. If that address is
 forwarded to this host, as by NAT, repeat this command after FORWARDED=$host."

@@ -5,7 +5,6 @@
 #     sh restore.sh BACKUP [WHEEL]
 #
 # A new host needs the wheel, as for install.sh. If this script fails, run it again.
-# Once the new cluster has started, a host that loses its data needs install.sh instead.
 set -eu
 umask 022
 
@@ -27,7 +26,7 @@ backup=$(realpath "$1")
 shift
 [ "$(sha256sum < "$backup")" = "$checksum  -" ] || fail "$backup is not the backup for $name"
 
-# A member that has voted must never return to the backup's state: it would forget its votes and writes.
+# A member of the new cluster has newer data than the backup.
 if [ -e $config ]; then
     present=$(sections 1 $config | sed -n "s/^[[:space:]]*name[[:space:]]*=[[:space:]]*[\"']\([^\"']*\).*/\1/p")
     again="To restore again, run \`raftcoord deploy restore\` with a new name, and
@@ -48,10 +47,10 @@ case $running in
 *'"leader": null'*) fail "a node of $name runs without a leader, so nothing was changed. If $name has never had
 one, stop its nodes, and run this again. Otherwise see the runbook \"Recover from a lost majority\"." ;;
 esac
-# A new host has no record of whether its node has already voted in the new cluster.
+# A restored node abstains once a peer shows that the cluster has run, but a restored majority needs no such peer.
 [ -e $config ] || [ -n "$running" ] || [ "${NEVER_STARTED:-}" = "$name" ] ||
     fail "this host is new, and no node of $name responds, so nothing was restored. If $name has ever
-started, run install.sh instead, or $name can lose writes. If not, repeat this command after NEVER_STARTED=$name."
+started, run install.sh instead. If not, repeat this command after NEVER_STARTED=$name."
 
 # The host keeps all its settings but those of [cluster].
 [ -e $config ] && settings=$config || settings=$here/etc/node.toml

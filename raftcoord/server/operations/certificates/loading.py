@@ -213,6 +213,20 @@ def is_valid_for(files: TlsConfig, host: str) -> bool:
     return True
 
 
+def strict_rejection(files: TlsConfig) -> str | None:
+    """Return why clients on Python 3.13 or newer reject the certificate or its CA, if they do.
+
+    Their `ssl.create_default_context` enforces RFC 5280. Nodes do not, on any version of Python.
+    """
+    contexts = load_contexts(files)
+    contexts.client_context.verify_flags |= ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+    try:
+        _handshake(contexts)
+    except ssl.SSLCertVerificationError as error:
+        return error.verify_message
+    return None
+
+
 def _load_verified(files: TlsConfig, node: str) -> tuple[TlsContexts, list[Expiry]]:
     """Load the files and verify that other members would accept the certificate for `node`.
 
