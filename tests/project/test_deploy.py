@@ -24,6 +24,7 @@ import pytest
 import yaml
 
 from cluster.harness.nodes import Members
+from raftcoord.client import Client
 from raftcoord.local.data.layout import free_port
 from raftcoord.server.config.config import Config, load
 from raftcoord.server.config.keys import Key
@@ -35,6 +36,7 @@ from tests.cluster.own_nodes import download
 from tests.contrib.harness.environment import Environment
 from tests.contrib.harness.servers import Server
 from tests.project.runner import ROOT
+from tests.released import V0_8_0, released_build
 
 DEPLOY = ROOT / "docs" / "deploy"
 REQUIRED = {
@@ -126,16 +128,6 @@ def image() -> list[tuple[str, str]]:
     return [(word, rest.strip()) for word, _, rest in (line.partition(" ") for line in lines)]
 
 
-def environment(service: dict[str, Any], *, first: bool) -> dict[str, str]:
-    """Return the environment of a service, with ${FIRST} substituted."""
-    variables: dict[str, str] = service["environment"]
-    found = {
-        name: re.sub(r"\$\{FIRST:-\}", "yes" * first, value) for name, value in variables.items()
-    }
-    assert "$" not in "".join(found.values())
-    return found
-
-
 class Containers:
     """Local processes with the commands, variables and files of the services in compose.yaml."""
 
@@ -154,9 +146,9 @@ class Containers:
     def port_of(self, name: str) -> int:
         return self.port + sorted(self.services).index(name)
 
-    def start(self, name: str, *, first: bool) -> None:
+    def start(self, name: str, *, command: str = "", build: Path = ROOT) -> None:
         service = self.services[name]
-        words = shlex.split(service["command"])
+        words = shlex.split(command or service["command"])
         mounted = dict(volume.split(":")[1::-1] for volume in service["volumes"])
         config = words[words.index("--config") + 1]
         assert mounted[config] == "./cluster.toml"
@@ -169,8 +161,8 @@ class Containers:
         }
         self.running[name] = subprocess.Popen(
             [sys.executable, "-m", "raftcoord", *words],
-            cwd=ROOT,
-            env={**os.environ, **environment(service, first=first), **here},
+            cwd=build,
+            env={**os.environ, **service["environment"], **here},
             stderr=(self.folder / f"{name}.log").open("ab"),
         )
 
@@ -179,6 +171,20 @@ class Containers:
         process.send_signal(signal.SIGTERM)
         grace = self.services[name]["stop_grace_period"]
         return process.wait(int(grace.removesuffix("s")))
+
+    def close(self) -> None:
+        for process in self.running.values():
+            process.kill()
+            process.wait()
+
+    def wait_until_ready(self) -> None:
+        members = Members({name: f"127.0.0.1:{self.port_of(name)}" for name in self.services})
+        wait_for(members.ready, "all nodes to be ready")
+
+    def lock(self) -> int:
+        """Take a lock without a credential, and return its token."""
+        with Client(f"127.0.0.1:{self.port}") as client, client.lock("a", ttl=60) as grant:
+            return grant.token
 
     def healthy(self, name: str) -> bool:
         """Run the image's health check against the node."""
@@ -194,25 +200,43 @@ class Containers:
 
 @pytest.mark.slow
 def test_compose_services_form_a_cluster(tmp_path: Path) -> None:
-    nodes = Containers(tmp_path)
-    members = Members({name: f"127.0.0.1:{nodes.port_of(name)}" for name in nodes.services})
-    try:
-        for first in (True, False):
+    """They do so again after `docker compose down --volumes`, and with higher tokens."""
+    tokens = []
+    with closing(Containers(tmp_path)) as nodes:
+        for _ in range(2):
             for name in nodes.services:
-                nodes.start(name, first=first)
-            wait_for(members.ready, "all nodes to be ready")  # each health check is a process
+                nodes.start(name)
+            nodes.wait_until_ready()  # each health check is a process
             for name in nodes.services:
                 wait_for(lambda name=name: nodes.healthy(name), f"{name} is healthy", 60)
             found = json.loads(download(nodes.port, "/v1/cluster"))
             assert [member["id"] for member in found["members"]] == ["n1", "n2", "n3"]
-            assert [nodes.stop(name) for name in list(nodes.running)] == [0, 0, 0]
+            tokens.append(nodes.lock())
+            assert [nodes.stop(name) for name in nodes.services] == [0, 0, 0]
+            for name in nodes.services:
+                shutil.rmtree(tmp_path / name)
         assert not nodes.healthy("n1")
-    finally:
-        for process in nodes.running.values():
-            process.kill()
-            process.wait()
+    assert tokens[0] < tokens[1]
     for line in (tmp_path / "n1.log").read_text().splitlines():
         assert json.loads(line)["node"] == "n1"
+
+
+@pytest.mark.slow
+def test_compose_services_continue_a_cluster_of_0_8_0(tmp_path: Path) -> None:
+    """Its containers mount the present cluster.toml. One loses its volume in the upgrade."""
+    first_start = "serve --init --config /etc/raftcoord/cluster.toml"
+    with closing(Containers(tmp_path)) as nodes:
+        for name in nodes.services:
+            nodes.start(name, command=first_start, build=released_build(V0_8_0))
+        nodes.wait_until_ready()
+        token = nodes.lock()
+        for name in nodes.services:
+            assert nodes.stop(name) == 0
+            if name == "n3":
+                shutil.rmtree(tmp_path / name)
+            nodes.start(name)
+            nodes.wait_until_ready()
+        assert nodes.lock() == token + 1
 
 
 def test_compose_file_matches_the_image() -> None:

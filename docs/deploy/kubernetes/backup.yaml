@@ -1,6 +1,7 @@
 # Saves a backup every hour, and keeps a week of them, or as many as fit. Apply it in the nodes' namespace.
-# With access control, first store a credential that has only the rule `admin backups`:
-#     raftcoord access credential backup | kubectl create secret generic raftcoord-backup --from-file credential=/dev/stdin
+# First store a credential for it, with `as_operator` from docs/operate/kubernetes.md:
+#     as_operator access add backup --allow 'admin backups' |
+#         kubectl create secret generic raftcoord-backup --from-file credential=/dev/stdin
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

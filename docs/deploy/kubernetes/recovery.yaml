@@ -1,7 +1,9 @@
 # Runs `raftcoord tx recover --follow` for one PostgreSQL database. Apply it in the nodes' namespace.
 # A database that `raftcoord worker` relays does not need it.
-# With access control, first store a credential with the rules that docs/reference/databases.md lists:
-#     raftcoord access credential recovery | kubectl create secret generic raftcoord-recovery --from-file credential=/dev/stdin
+# First store a credential with the rules that docs/reference/databases.md lists. `as_operator` is from
+# docs/operate/kubernetes.md:
+#     as_operator access add recovery --allow RULE |
+#         kubectl create secret generic raftcoord-recovery --from-file credential=/dev/stdin
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,8 +1,10 @@
 # Workers for your sagas. Enter your image and sagas, and apply it in your application's namespace,
 # which needs the label raftcoord-client=true.
 # They also relay and recover the database of each db=. Name any other with --database DSN.
-# With access control, first store a credential with the rules that docs/reference/sagas.md lists:
-#     raftcoord access credential worker | kubectl create secret generic raftcoord-worker --from-file credential=/dev/stdin
+# First store a credential with the rules that docs/reference/sagas.md lists. `as_operator` is from
+# docs/operate/kubernetes.md:
+#     as_operator access add worker --allow RULE |
+#         kubectl --namespace shop create secret generic raftcoord-worker --from-file credential=/dev/stdin
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -20,6 +20,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 
 from raftcoord.client import Client
@@ -39,8 +40,13 @@ SPEEDUP = 6
 
 
 def documented(part: str) -> list[str]:
-    """Return the command of the manual's `kubectl exec` line that contains `part`."""
-    (line,) = [one for one in re.findall("kubectl exec .*? -- (.*)", PAGE) if part in one]
+    """Return what a pod runs for the manual's command that contains `part`."""
+    function = re.search(r"as_operator\(\) {\n.*? -- (.*?) \"\$@\"\n", PAGE, re.S)
+    assert function is not None
+    as_operator = function[1].replace("\\\n", "")
+    lines = re.findall(r"kubectl exec .*? -- (.*)", PAGE)
+    lines += [f"{as_operator} {one}" for one in re.findall(r"as_operator (\w.*)", PAGE)]
+    (line,) = [one for one in lines if part in one]
     return shlex.split(re.sub(r" [<>] [\w.]+$", "", line))
 
 
@@ -55,6 +61,7 @@ class Play:
         scheme = "https" if self.certificate else "http"
         self.url = f"{scheme}://raftcoord.{self.set.namespace}:{self.set.port['port']}"
         self.token = 0
+        self.credential: str | None = None
 
     def request(self, path: str, body: object = None) -> Any:
         """Send one request through the Service, on a new connection and without a retry."""
@@ -62,6 +69,8 @@ class Play:
         request = urllib.request.Request(
             self.url + path, data, {"Content-Type": "application/json"}
         )
+        if self.credential is not None:
+            request.add_header("Authorization", f"Bearer {self.credential}")
         with urllib.request.urlopen(request, timeout=20, context=self.tls) as response:
             return json.load(response)
 
@@ -90,8 +99,9 @@ class Play:
                 assert grant.token > self.token
                 self.token = grant.token
 
+        ca = str(self.issuer.ca) if self.certificate else None
         with (
-            Client(self.url, ca=str(self.issuer.ca) if self.certificate else None) as client,
+            Client(self.url, ca=ca, credential=self.credential) as client,
             client.lock("held", ttl=15),
             ThreadPoolExecutor() as workers,
         ):
@@ -137,12 +147,25 @@ class Play:
         own = [] if value is None else [{"name": name, "value": value}]
         self.set.container["env"] = others + own
 
-    def install(self) -> None:
+    def admit_application(self) -> None:
+        """Check that the new cluster is closed, and create the credential for all requests."""
+        self.set.wait_for_rollout()
+        with pytest.raises(urllib.error.HTTPError, match="401"):
+            self.write()
+        execute = self.set.pods["raftcoord-0"].execute
+        execute(*documented("access begin"))
+        self.credential = execute(*documented("access add shop")).decode().strip()
+
+    def install(self, *, is_closed: bool = True) -> None:
         """Create the cluster, with the pod that a rollout replaces last as its leader."""
         self.set.dns.reset(1)
         background(self.set.control)
+        if is_closed:
+            self.admit_application()
         self.expect_voters()
-        self.set.pods["raftcoord-0"].execute("raftcoord", "cluster", "transfer", "raftcoord-0")
+        *as_operator, _, _ = documented("cluster show")
+        program = as_operator if is_closed else ["raftcoord"]
+        self.set.pods["raftcoord-0"].execute(*program, "cluster", "transfer", "raftcoord-0")
         self.set.dns.reset(DNS_CACHE)
 
     def probe_url(self, name: str) -> str:
@@ -218,7 +241,7 @@ class Play:
         current = copy.deepcopy(self.set.container)
         self.remove_protection()
         self.set.container["image"] = str(released_build(V0_1_0B))
-        self.install()
+        self.install(is_closed=False)  # and it stays open
         with self.load("upgrade"):
             with self.set.apply():
                 self.set.container.update(current)
@@ -253,9 +276,10 @@ class Play:
         wait_for(lambda: self.logged("raftcoord-0", "has no data"), "the first pod waits", 60)
         self.set.delete("raftcoord-0")
         self.set.unschedulable = set()
+        self.set.wait_for_rollout()
+        self.set.pods["raftcoord-0"].execute(*documented("cluster show"), "--wait", "1m")
+        self.admit_application()
         self.expect_voters()
-        self.set.pods["raftcoord-0"].execute(*documented("cluster show"))
-        assert self.set.pods["raftcoord-0"].execute(*documented("access operator"))
 
     @contextmanager
     def absent(self, name: str) -> Iterator[None]:
@@ -295,23 +319,25 @@ class Play:
             self.expect_voters()
 
     def restore(self) -> None:
-        backup = self.set.pods["raftcoord-0"].execute(*documented("snapshot save"))
+        self.set.pods["raftcoord-0"].execute(*documented("snapshot save"))
+        backup = self.set.pods["raftcoord-0"].execute(*documented("cat b;"))
         with self.maintenance("restored", lost=list(self.set.claims)):
             for pod in self.set.pods.values():
                 pod.execute(*documented("snapshot restore"), stdin=backup)
 
     def recover(self) -> None:
         with self.maintenance("recovered", lost=["raftcoord-0", "raftcoord-1"]):
-            self.set.pods["raftcoord-2"].execute(*documented("recover"))
+            self.set.pods["raftcoord-2"].execute(*documented("raftcoord recover"))
 
     def change_secret(self) -> None:
-        old = self.set.pods["raftcoord-0"].execute(*documented("access operator"))
+        operator = ("raftcoord", "access", "operator", "--config", "/dev/null")
+        old = self.set.pods["raftcoord-0"].execute(*operator)
         self.scale_to_zero()
         self.set.write_secret("raftcoord", {"secret": os.urandom(32).hex().encode()})
         self.set.scale(3)
         self.expect_voters()
         with self.load("new secret"):
-            assert self.set.pods["raftcoord-0"].execute(*documented("access operator")) != old
+            assert self.set.pods["raftcoord-0"].execute(*operator) != old
 
     def scale_to_zero(self) -> None:
         """Stop all pods, and end the wait of those that the quorum needs."""
