@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 from urllib.parse import quote
@@ -50,9 +50,9 @@ def lock() -> None:
 @AS_JSON
 @with_client
 def list_locks(client: Client, prefix: str, as_json: bool) -> None:
-    """List the locks that have holders or waiters, or those whose name starts with PREFIX."""
+    """List the locks that are held, awaited or closed, or those whose name starts with PREFIX."""
     found = readable_entries(client, "locks", prefix)
-    show(found, as_json, _COLUMNS)
+    show(found, as_json, _columns(found))
     if cut := sum(map(_has_more_holders, found)):
         warn(f"only the first holders of {cut} of these locks are shown; `lock get` shows more")
 
@@ -65,13 +65,20 @@ def get_lock(client: Client, name: str, as_json: bool) -> None:
     """Show the holders of a lock and its first waiters."""
     found = get(client, f"/v1/locks/{quote(name, safe='')}")
     if as_json or not found["holders"]:
-        show(found, as_json, _COLUMNS)
+        show(found, as_json, _columns([found]))
     else:
         show(found["holders"], as_json, _HOLDER)
         if waiters := next_waiters(found):
             echo(f"{found['queue']} waiting; next: {', '.join(waiters)}")
     if _has_more_holders(found):
         warn(f"only the first {len(found['holders'])} holders of {name} are shown")
+
+
+def _columns(records: Iterable[Any]) -> dict[str, Callable[[Any], object]]:
+    """Return the columns for these locks. Without its time, a closed lock would look free."""
+    if any("opens_in" in record for record in records):
+        return _COLUMNS | {"opens in (s)": getter("opens_in")}
+    return _COLUMNS
 
 
 def _has_more_holders(record: Any) -> bool:
@@ -89,7 +96,7 @@ def release(client: Client, name: str, token: int | None, as_json: bool) -> None
     """Release a lock by force.
 
     The holder may not notice immediately, but its fencing token shows that it lost the lock.
-    Exit status 1 if the lock was not held.
+    This also opens a lock that is closed, as after a restore. Exit status 1 if the lock was free.
     """
     query = "" if token is None else f"?token={token}"
     target = f"/v1/locks/{quote(name, safe='')}{query}"

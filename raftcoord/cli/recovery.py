@@ -11,7 +11,7 @@ from functools import partial
 
 import click
 
-from raftcoord.cli.backups.hazards import hazards
+from raftcoord.cli.backups.hazards import CLOSED_LOCKS, hazards
 from raftcoord.cli.common import (
     LOST_TRANSACTIONS,
     OFFLINE,
@@ -37,8 +37,8 @@ from raftcoord.server.process import CANNOT_START, node_settings
 PROBE_TIMEOUT = 2.0
 """Seconds to wait for another member to accept a connection."""
 _CONSEQUENCES = """\
-- All locks, sessions and queue positions end; former holders may not notice until their TTL ends.
-- Acknowledged writes that did not reach {node} are lost.
+- All locks, sessions and queue positions end. Each held lock stays closed for one more lease.
+- Acknowledged writes that did not reach {node} are lost, and so are the locks that they granted.
 - Transactions that were open report outcome-lost{doubtful}.
 - The data of {cluster} is removed from {data}: keep a copy."""
 _NEEDS_INTACT_DATA = (
@@ -107,6 +107,7 @@ def recover(
         f"{settings.cluster} begins with {data.cluster} as of revision {revision}: start"
         f" {settings.id} as usual, and the others with empty data folders and `serve --join`"
     )
+    click.echo(CLOSED_LOCKS)
     click.echo(LOST_TRANSACTIONS)
 
 
@@ -210,9 +211,9 @@ def found_cluster(
     Raises:
         DataDamaged, CannotApply, OSError: the data cannot be read, applied or written.
     """
-    certain, whole = Successor(), Successor()
+    certain = Successor()
     data.restore(certain)
-    whole.restore(certain.pack())
+    whole = certain.for_uncommitted()
     data.apply_uncommitted(whole)
     confirm(whole)
     revision = whole.revision

@@ -10,6 +10,7 @@ Writes go through `Machine.apply`; reads through its components, such as `Machin
 - `events`: notifications for waiters and watchers.
 - `budget`, `levels`, `backups`: the memory budget, the feature level and the last backup's time.
 - `founding`, `successor`: the initial state of a new cluster, and of one restored from a backup.
+- `lineage`: whether one state continues another.
 """
 
 from raftcoord.machine.events import (

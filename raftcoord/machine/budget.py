@@ -10,9 +10,9 @@ not checked (`Command.essential`), so a full cluster can always be emptied.
 - With access control, from level 5 on, the owners are the identities. Against the budget, each is
   counted across all features. Otherwise each feature has its own owners, such as slot names.
 
-A new cluster starts with the default budget. An upgraded or restored one may hold more than that,
-so neither it nor the features' defaults apply until an operator sets a budget. The settings are
-counters.
+A new cluster starts with the default budget. An upgraded one may hold more than that, so neither it
+nor the features' defaults apply until an operator sets a budget. The settings are counters, so a
+restore keeps them.
 
 The history of keys and the feed are not charged: they discard their oldest contents instead of
 rejecting commands. Their sizes follow the budget (`Budget.buffer_size`).
@@ -22,7 +22,7 @@ Source: Choudhury and Hahne, Dynamic Queue Length Thresholds for Shared-Memory P
 """
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final, NamedTuple, Self
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -336,7 +336,3 @@ class Budget(Resource):
         self.on_change()
         limits = {name: limit for name in self.names if (limit := self.limit(name)) is not None}
         return BudgetSet(limits, self.shrinks)
-
-    def inherit(self, ancestor: str, leap: int, certain: Self) -> None:
-        """Remove the budget, which was chosen for the nodes of the original cluster."""
-        self._store.counters.pop(_BUDGET, None)

@@ -148,6 +148,11 @@ class Sessions(Resource):
         session = self.table.rows.get(number) or self._store.scratch["session", number]
         return session.identity
 
+    def ttl_of(self, number: int) -> int:
+        """Return the TTL of a session in ms, even if the current entry has ended it."""
+        session = self.table.rows.get(number) or self._store.scratch["session", number]
+        return session.ttl
+
     def expires_in(self, session: Session) -> int:
         """Return the session's remaining milliseconds."""
         return max(session.expires - self._store.time, 0)

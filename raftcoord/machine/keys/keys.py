@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from typing import Any, Final, Self
 
 from msgspec import Raw
+from msgspec.structs import replace
 
 from raftcoord.commands import (
     AddToKey,
@@ -301,11 +302,26 @@ class KeyStore(Resource):
             yield
 
     def inherit(self, ancestor: str, leap: int, certain: Self) -> None:
-        """Delete the keys of sessions, which a restore ends, and start a new history."""
-        for key in [key for key, entry in self.table.items() if entry.session]:
-            self._store.delete(self.table, key)
-            self._deadlines.disarm((_TIMER, key.decode("latin-1")))
+        """Turn each key's session into a TTL of the same length, and start a new history.
+
+        etcd's clients build their locks from such keys, which must outlast their holders like the
+        grants in `locks.restored`. As there, the end of a session may be uncommitted.
+        """
+        earlier = certain._sessions
+        for number in sorted(earlier.table.rows.keys() - self._sessions.table.rows.keys()):
+            for (key,) in sorted(earlier.held_by(number).get(HOLDING, ())):
+                if self.table.get(key) is None:
+                    self._detach(key, certain.table[key], earlier.ttl_of(number))
+        for key, entry in [(key, entry) for key, entry in self.table.items() if entry.session]:
+            self._detach(key, entry, self._sessions.ttl_of(entry.session))
         self.history.inherit(leap)
+
+    def _detach(self, key: bytes, entry: Entry, ttl: int) -> None:
+        """Store a key without its session, to expire after `ttl` ms at the latest."""
+        expires = self._store.clock + ttl
+        expires = min(expires, entry.expires or expires)
+        self._store.put(self.table, key, replace(entry, session=0, expires=expires))
+        self._deadlines.arm((_TIMER, key.decode("latin-1")), expires)
 
     def raise_versions(self, lowest: int) -> None:
         """See `Resource`. Each key keeps its version until its next write."""

@@ -4,6 +4,7 @@
 - `scheduler`, `grants`, `queue`: holders, waiters, and the order of grants.
 - `deadlocks`: cycle detection.
 - `credentials`: each waiter's credential, so that its wait ends with it.
+- `restored`: the locks that a restore or a recovery keeps closed.
 - `elections`, `once`: leader elections and run-once slots.
 - `events`: their events for watchers.
 

@@ -170,10 +170,16 @@ def revision_of(chunks: Iterable[bytes]) -> int:
     Raises DataDamaged or UnknownFormat.
     """
     rest = iter(chunks)
-    _, body = next(_frames(rest), (0, b""))
+    revision = head_of(rest).revision
     deque(rest, maxlen=0)
+    return revision
+
+
+def head_of(chunks: Iterable[bytes]) -> Head:
+    """Return the first frame of a snapshot, from as few chunks as possible. Raises DataDamaged."""
+    _, body = next(_frames(chunks), (0, b""))
     try:
-        return _head.decode(body).revision
+        return _head.decode(body)
     except msgspec.DecodeError as error:
         raise _damaged(f"its head cannot be read ({error})", 0) from error
 

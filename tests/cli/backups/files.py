@@ -4,6 +4,7 @@ import os
 import time
 from pathlib import Path
 
+from raftcoord.consensus.rules.membership import Configuration, encode_configuration
 from raftcoord.consensus.storage.snapshot_file import Encoder, SnapshotMeta
 from raftcoord.machine import Machine
 
@@ -11,10 +12,19 @@ DAY = 86_400
 
 
 def write_backup(
-    file: Path, state: Machine | None = None, cluster: str = "orders", days_old: float = 0
+    file: Path,
+    state: Machine | None = None,
+    cluster: str = "orders",
+    days_old: float = 0,
+    origin: int = 0,
 ) -> Path:
     state = state or Machine()
-    meta = SnapshotMeta(cluster, state.applied, 1, b"", state.clock)
+    configuration = encode_configuration(Configuration({}, origin=origin)) if origin else b""
+    meta = SnapshotMeta(cluster, state.applied, 1, configuration, state.clock)
     file.write_bytes(b"".join(Encoder().parts(meta, state.pack())))
-    os.utime(file, (time.time() - days_old * DAY,) * 2)
+    return backdate(file, days_old)
+
+
+def backdate(file: Path, days: float) -> Path:
+    os.utime(file, (time.time() - days * DAY,) * 2)
     return file

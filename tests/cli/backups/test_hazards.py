@@ -1,4 +1,4 @@
-"""`snapshot restore` warns of tokens that can go backwards, and of revived credentials."""
+"""`snapshot restore` warns of tokens that can go backwards, and of writes that it loses."""
 
 import json
 import shutil
@@ -7,17 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftcoord.cli import snapshots
 from raftcoord.cli.backups import hazards
-from raftcoord.commands import (
-    LEVELS,
-    AcquireLock,
-    BeginAccess,
-    Envelope,
-    FoundCluster,
-    PutCredential,
-    RaiseLevel,
-    encode,
-)
+from raftcoord.cli.backups.sources import Source
+from raftcoord.commands import AcquireLock, FoundCluster
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.consensus.environment import RealDisk
 from raftcoord.machine.successor import token_floor
@@ -112,15 +105,16 @@ def test_a_first_token_that_overrides_after_is_reported(monkeypatch: pytest.Monk
     assert "! cluster.first_token" in output
 
 
-def test_credentials_that_expired_since_the_backup_are_named() -> None:
-    driver, created = Driver(), (NOW - 5 * DAY) * 1000
-    driver.do(RaiseLevel(LEVELS.highest))
-    driver.do(BeginAccess("ann", "lasting", b"1", created=created))
-    for name, days in (("ended", 2), ("current", 9)):
-        command = PutCredential("ann", name, b"2", created=created, ttl=days * DAY * 1000)
-        driver.apply(encode(Envelope("n2", 1, days, days, "ann", command)))
-    (warning,) = restore(write_backup(Path("a.snap"), driver.machine), "second")
-    assert all(part in warning for part in ("ann", "3 d", "revoke ended"))
+def test_members_that_convert_a_backup_differently_get_different_origins(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    origins = []
+    for rules in (1, 1, 2):
+        monkeypatch.setattr(snapshots, "RULES", rules)
+        restore(backup_with(1), "second")
+        origins.append(Source.read(snapshot_in("n1.second")).origin)
+        shutil.rmtree("n1.second")
+    assert origins[0] == origins[1] != origins[2]
 
 
 def test_a_renamed_snapshot_is_restored_with_its_counts_and_the_loss() -> None:

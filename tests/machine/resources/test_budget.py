@@ -161,7 +161,7 @@ def test_fixed_limits_end_with_level_4(monkeypatch: pytest.MonkeyPatch) -> None:
     assert all(isinstance(cluster.claim("a", key=key), c.SlotClaimed) for key in "xyz")
 
 
-def test_only_a_new_cluster_starts_with_a_budget() -> None:
+def test_a_new_cluster_has_a_budget_and_a_restore_keeps_it() -> None:
     new = Cluster(slots=2 * MIB)
     assert new.machine.budget.limit("memory") == BudgetBounds.MEMORY_LIMITS["memory"]
     assert copy_of(new.machine).budget.limit("memory") == BudgetBounds.MEMORY_LIMITS["memory"]
@@ -170,7 +170,8 @@ def test_only_a_new_cluster_starts_with_a_budget() -> None:
     restored.machine = successor_of(new.machine)
     restored.do(c.FoundCluster(1))
     assert upgraded.machine.budget.limit("memory") is None
-    assert restored.machine.budget.limit("memory") is None
+    assert restored.machine.budget.limit("memory") == BudgetBounds.MEMORY_LIMITS["memory"]
+    assert not successor_of(upgraded.machine).budget.is_chosen
     assert restored.machine.budget.limit("slots") == 2 * MIB
     assert upgraded.machine.budget.limit("slots") is None
     upgraded.do(c.SetBudget({"memory": 4_096 * MIB}))

@@ -291,18 +291,19 @@ def test_a_paused_commit_is_invisible(keys):
     assert packed(keys.machine) == packed(whole)
 
 
-def test_a_restore_keeps_the_keys_without_a_session(keys):
+def test_a_restore_keeps_the_keys_and_their_expiry(keys):
     keys.put(b"kept")
     keys.put(b"timed", ttl=HOUR)
     version = keys.put(b"ephemeral", session=keys.session(), ttl=HOUR).version
     keys.machine = successor_of(keys.machine)
-    assert list(keys.values()) == [b"kept", b"timed"]
+    assert list(keys.values()) == [b"ephemeral", b"kept", b"timed"]
     with pytest.raises(RevisionForgotten):
         keys.changes(version)
     assert keys.changes(version + LEAP - 1) == [], "etcd's clients watch from the current version"
     keys.time = HOUR
     keys.tick()
-    assert keys.changes(version + LEAP - 1) == [(version + LEAP + 1, b"timed")]
+    assert list(keys.values()) == [b"kept"]
+    assert [at - version - LEAP for at, _ in keys.changes(version + LEAP - 1)] == [1, 2]
 
 
 def test_a_rule_for_keys_needs_level_4():

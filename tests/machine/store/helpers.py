@@ -4,12 +4,9 @@ from raftcoord.machine import Machine
 from raftcoord.machine.successor import Successor
 
 
-def successor_of(
-    machine: Machine, name: str = "former", *, certain: Machine | None = None
-) -> Machine:
-    successor, before, made = Successor(), Successor(), Machine()
+def successor_of(machine: Machine, name: str = "former") -> Machine:
+    successor, made = Successor(), Machine()
     successor.restore(machine.pack())
-    before.restore((certain or machine).pack())
-    made.restore(successor.found_cluster(name, None if certain is None else before))
+    made.restore(successor.found_cluster(name))
     assert made.applied == successor.applied
     return made

@@ -4,7 +4,8 @@ A grant may expire spontaneously from `until` on. If its request has an unknown 
 may release it at any time. A grant has ended once its session was observed to have ended.
 
 The queue is not modelled, so a free lock may go to any waiter; see `queues`. The latest expiry
-depends on renewals that may never have arrived; see `leases`.
+depends on renewals that may never have arrived; see `leases`. In a restored cluster, a lock may be
+closed until its first grant.
 """
 
 from __future__ import annotations
@@ -22,10 +23,12 @@ from chaos.checkers.resources.locks.requests import (
     Holder,
     first_unacknowledged,
     holder_of,
+    is_shown_closed,
     requests_by_lock,
     shown_grants,
     token_of,
 )
+from chaos.checkers.resources.rings.model import RESTORED
 from chaos.checkers.resources.sessions import SessionEnds, session_ends
 from chaos.history import FOREVER, History, Operation
 
@@ -55,8 +58,9 @@ class Lock(NamedTuple):
 def locks(history: History) -> Objects[Lock]:
     """Yield each exclusive lock and election."""
     clocks, sessions = clocks_of(history), session_ends(history)
+    is_restored = bool(history.run.get(RESTORED))
     for name, requests in requests_by_lock(history).items():
-        yield name, LockModel(requests, clocks, sessions), requests
+        yield name, LockModel(requests, clocks, sessions, is_restored=is_restored), requests
 
 
 class LockModel(Model[Lock]):
@@ -65,7 +69,10 @@ class LockModel(Model[Lock]):
     initial = Lock(0)
     rejections = frozenset(("lock-held", "already-held", "not-holder", "session-gone"))
 
-    def __init__(self, requests: list[Operation], clocks: Clocks, sessions: SessionEnds) -> None:
+    def __init__(
+        self, requests: list[Operation], clocks: Clocks, sessions: SessionEnds, *, is_restored: bool
+    ) -> None:
+        self._is_restored = is_restored
         self._clocks = clocks
         self._sessions = sessions
         self._unacked = first_unacknowledged(requests)
@@ -157,7 +164,8 @@ class LockModel(Model[Lock]):
             return None if state.token == item.arguments["token"] else state
         if "holders" not in item.answer:
             return state
-        is_explained = item.ok or self._others_wait(item)
+        is_closed = self._is_restored and not state.last and is_shown_closed(item)
+        is_explained = item.ok or is_closed or self._others_wait(item)
         return state if state.holder is None and is_explained else None
 
     def _held_by(self, lock: Lock, grant: dict[str, Any], item: Operation) -> Lock | None:

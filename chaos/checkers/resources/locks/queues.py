@@ -21,7 +21,14 @@ from chaos.checkers.common.clocks import Clocks, clocks_of
 from chaos.checkers.common.cluster_time import LOST_FRACTION, WRITES, ElapsedTime, cluster_time
 from chaos.checkers.common.responses import READS, is_stale
 from chaos.checkers.recovery import client_pauses
-from chaos.checkers.resources.locks.requests import Holder, has_key, holder_of, requests_by_lock
+from chaos.checkers.resources.locks.requests import (
+    Holder,
+    has_key,
+    holder_of,
+    is_shown_closed,
+    requests_by_lock,
+)
+from chaos.checkers.resources.rings.model import RESTORED
 from chaos.checkers.revisions import appends
 from chaos.checkers.violation import Violation, evidence
 from chaos.history import FOREVER, SECOND, History, Operation
@@ -66,7 +73,7 @@ def check(history: History) -> Iterator[Violation]:
         yield from _cut_short(queue, timed_out)
         yield from _not_too_short(queue, timed_out, entries)
         yield from _in_order(queue, [*_seen_in_queue(queue, clocks), *timed_out])
-        yield from _free_but_refused(requests)
+        yield from _free_but_refused(requests, is_restored=bool(history.run.get(RESTORED)))
     yield from _waits_end(history)
 
 
@@ -248,13 +255,14 @@ def _may_wait_until(item: Operation) -> int:
     return item.begin + int(item.arguments["wait"] * SECOND) + LINGERS
 
 
-def _free_but_refused(requests: list[Operation]) -> Iterator[Violation]:
-    """Check that a lock is only refused because of a holder or an earlier waiter."""
+def _free_but_refused(requests: list[Operation], *, is_restored: bool) -> Iterator[Violation]:
+    """Check that a lock is only refused because of a holder, an earlier waiter or a restore."""
     for item in requests:
         if item.slug != "lock-held" or item.answer.get("queue") != 0:
             continue
         free = not item.arguments.get("wait") and item.answer.get("holders") == []
-        if free or item.answer.get("reason") == "queued":
+        is_closed = is_restored and is_shown_closed(item)  # `model` checks until when
+        if (free and not is_closed) or item.answer.get("reason") == "queued":
             text = "an acquire was rejected in favour of a waiter, but the queue was empty"
             yield Violation(NO_CAUSE, text, evidence(item))
 

@@ -64,6 +64,11 @@ def shown_grants(item: Operation) -> list[dict[str, Any]]:
     return [item.answer["grant"]] if "grant" in item.answer else item.answer.get("holders", [])
 
 
+def is_shown_closed(item: Operation) -> bool:
+    """Return whether a response says that the lock is closed, without a holder."""
+    return "opens_in" in item.answer
+
+
 def first_unacknowledged(requests: list[Operation]) -> dict[Holder, int]:
     """Return when each holder first sent an acquire that may have been granted unnoticed.
 

@@ -83,6 +83,11 @@ class BudgetModel(Model):
         self._used: dict[int, int] = {}
         self._before: dict[str, Usage] | None = None
 
+    def start_from(self, machine: Machine) -> None:
+        if machine.budget.is_chosen:
+            self._limits = {name: machine.budget.limit(name) or 0 for name in machine.budget.names}
+        self._shrinks = machine.budget.shrinks
+
     def read(self, entry: Entry) -> None:
         self._used[entry.number] = entry.machine.budget.used
         if self._shrinks:  # the commands of a duplicate batch have their original revisions
@@ -97,7 +102,7 @@ class BudgetModel(Model):
             usages = _usage(entry.machine).items()
             self._before = {name: replace(it, owners=dict(it.owners)) for name, it in usages}
         command, reply = entry.command, entry.reply
-        # A restored cluster has no default budget.
+        # A restored cluster has the budget of its backup, or none.
         if isinstance(reply, ClusterFounded) and not entry.machine.transactions.ancestors:
             self._limits["memory"] = BudgetBounds.MEMORY_LIMITS["memory"]
         elif isinstance(command, SetBudget) and isinstance(reply, BudgetSet):

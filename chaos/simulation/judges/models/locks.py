@@ -1,7 +1,8 @@
 """Reference model of locks: mutual exclusion, leases, reentrancy and consecutive fencing tokens.
 
 The model is built from commands, replies and events, then compared with the state machine's tables.
-An ended grant keeps its permits until its lock delay and minimum hold time are over.
+An ended grant keeps its permits until its lock delay and minimum hold time are over. So does
+a grant that a restore has closed, until the time that the initial state gives.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import Deadlock, LockHeld, NotHolder
 from raftcoord.machine.events import LockGranted, LockReleased, RequestId
+from raftcoord.machine.locks.options import WHOLE
 from raftcoord.machine.machine import Machine
 
 
@@ -93,6 +95,14 @@ class LockModel(Model):
 
     def start_from(self, machine: Machine) -> None:
         self._token = machine._store.counters["token"]
+        for token, row in machine.locks.grants.table.items():
+            if not row.closed:
+                raise Violation(ONE_HOLDER, f"token {token} of {row.name} is held after a restore")
+            sizes = row.options.permits, machine.locks.table[row.name].limit
+            permits, limit = (ALL_PERMITS if size == WHOLE else size for size in sizes)
+            acquire = Acquire((row.name,), Holder(None, "", ""), None, permits, limit)
+            grant = _Grant(token, acquire, row.since, closed=row.expires)
+            self._grants.setdefault(row.name, {})[token] = grant
 
     def valid(self, name: str, token: int) -> _Grant | None:
         """Return the grant with this token, unless it has ended or expired."""

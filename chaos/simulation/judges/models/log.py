@@ -87,7 +87,7 @@ class Models:
         return model
 
     def start_from(self, machine: Machine) -> None:
-        """Adopt the clock and counters of a restored cluster's state, which has only rings."""
+        """Adopt a restored cluster's state: its clock, counters, rings, budget and closed locks."""
         self._revision, self.deadlines.clock = machine.revision, machine.clock
         for model in self.all:
             model.start_from(machine)

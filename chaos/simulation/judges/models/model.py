@@ -52,7 +52,7 @@ class Model(Judge):
     """Model of one subject. It can also observe the events of a simulation."""
 
     def start_from(self, machine: Machine) -> None:
-        """Adopt the counters of a restored cluster's initial state."""
+        """Adopt this subject's part of a restored cluster's initial state."""
 
     def read(self, entry: Entry) -> None:
         """Check the next command and update the model.
