@@ -6,9 +6,9 @@ from raftcoord.client import GuardFailed, Saga
 from raftcoord.contrib import sql
 from tests.cluster.harness import wait_for
 from tests.contrib.sql.banks import WITHDRAWAL, each_xa
-from tests.contrib.sql.databases import DAY, age, on
+from tests.contrib.sql.databases import DAY, age, execute, on
 from tests.contrib.sql.programs import DO, UNDO, apply, count_rows, effects
-from tests.released import V0_6_0, V0_7_0, each_release_since, output_of, released_build
+from tests.released import V0_6_0, V0_7_0, V0_8_0, each_release_since, output_of, released_build
 
 each_release = each_release_since(V0_6_0)
 each_database = on("mysql", "mariadb", "sqlite")
@@ -46,6 +46,14 @@ try:
 except OutcomeUnknown:
     begun.vote("other")
     result = begun.id
+"""
+TRANSFER = f"""
+try:
+    with sql.transaction(client, dict(east=db), key="é", request=dict(n=30)) as begun:
+        db.cursor().execute({WITHDRAWAL!r})
+        begun.result = "first"
+except sql.AlreadyCommitted as earlier:
+    result = earlier.result
 """
 START_RUN = """
 from raftcoord.client import Saga
@@ -168,3 +176,28 @@ def test_the_release_relays_the_new_row_of_a_saga(database, run_released, raftco
     db.commit()
     (sent,) = map(sql.Part._make, run_released("result = sql.recover(client, db, wait=0)"))
     check_run(raftcoord_client, sent, key)
+
+
+def transfer(bank, request):
+    db = bank.database.connect()
+    with sql.transaction(bank.client, {"east": db}, key="é", request=request) as begun:
+        execute(db, WITHDRAWAL)
+        begun.result = "second"
+
+
+@each_release_since(V0_8_0)
+@each_xa
+def test_this_build_recognizes_the_released_key_of_a_transfer(bank, run_released):
+    run_released(TRANSFER)
+    with pytest.raises(sql.AlreadyCommitted) as repeat:
+        transfer(bank, {"n": 30})
+    with pytest.raises(sql.KeyReused):
+        transfer(bank, {"n": 31})
+    assert (repeat.value.result, bank.amount()) == ("first", 70)
+
+
+@each_release_since(V0_8_0)
+@each_xa
+def test_the_release_recognizes_the_new_key_of_a_transfer(bank, run_released):
+    transfer(bank, {"n": 30})
+    assert (run_released(TRANSFER), bank.amount()) == ("second", 70)

@@ -24,7 +24,9 @@ from raftcoord.commands import (
     BeginAccess,
     BeginTransaction,
     BudgetBounds,
+    ClaimRun,
     ClaimSlot,
+    CloseSession,
     CommitKeys,
     DeleteCredential,
     DeleteIdentity,
@@ -45,7 +47,9 @@ from raftcoord.commands import (
     RecordBackup,
     RingChanged,
     Rule,
+    RunStepped,
     SetBudget,
+    StepRun,
     TransactionBounds,
     bounds,
     encode,
@@ -54,6 +58,7 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import LimitReached, Unauthenticated, UnknownCredential
 from raftcoord.machine import Machine
+from raftcoord.saga_hooks import ON_ABORT, ON_COMMIT
 from tests.machine.compatibility.replay import owner_of_bound
 from tests.machine.helpers import Driver
 from tests.machine.logs import Entry, LogMaker
@@ -67,6 +72,7 @@ from tests.released import (
     RENAMED_BOUNDS,
     V0_3_0,
     V0_7_0,
+    V0_8_0,
     Release,
     released_build,
 )
@@ -419,6 +425,50 @@ def test_partitions_are_dealt_alike(release: Release, level: int) -> None:
     assert old == new
 
 
+@cache
+def run_log(seed: int, level: int) -> list[Entry]:
+    """Return a random log in which workers claim runs, and write under moving partitions."""
+    random, driver = Random(seed), Driver()
+    log = at_level(level, [])
+    driver.apply(log[0][3])
+
+    def send(command: Any) -> Any:
+        index, version = len(log) + 1, LEVELS.version(command, level)
+        payload = encode(Envelope("n1", 1, index, index, "", command, version))
+        log.append((index, 1, driver.time, payload))
+        return driver.apply(payload).reply
+
+    prefix, steps = "steps/order/", (f"{ON_ABORT}cancel", "a", "b", f"{ON_COMMIT}ship")
+    send(PutRing("empty", partitions=()))
+    send(PutRing("n", handoff=True, partitions=8))
+    replies = []
+    for number in range(60):
+        driver.time += random.choice((0, 10, 700))
+        session = send(OpenSession(600_000)).id
+        token = send(JoinRing("n", str(number), session=session)).version
+        guards = (Guard.of_partition("n", random.randrange(8), token),)
+        send(CommitKeys((PutKey(b"k", b"v"),), guards=guards))
+        key = f"{prefix}{number}"
+        send(BeginTransaction(steps, 60_000, "auto", key=key, ask="in_order", for_workers=True))
+        run = send(ClaimRun(prefix, session, "w", key=key))
+        votes = [(name, random.choice(("commit", "commit", "abort")), None) for name in "ab"]
+        ends = [(name, None, random.choice(("commit", "abort"))) for name in steps[::-1]]
+        for name, vote, decision in [*votes, *ends][: random.randrange(7)]:
+            step = StepRun(prefix, session, "w", run.token, run.id, name, vote, None, decision)
+            replies.append(send(step))
+        if random.random() < 0.7:
+            send(CloseSession(session))
+    assert sum(isinstance(reply, RunStepped) for reply in replies) > 50
+    assert len(driver.machine.rings.handoff.former_tokens.table)
+    return log
+
+
+@each_level_from(V0_8_0.level)
+def test_claims_and_guards_on_partitions_leave_the_same_state(release: Release, level: int) -> None:
+    old, new = states(release, [run_log(seed, level) for seed in range(3)])
+    assert old == new
+
+
 @pytest.mark.parametrize(
     ("release", "make_log"),
     [
@@ -428,6 +478,7 @@ def test_partitions_are_dealt_alike(release: Release, level: int) -> None:
             (saga_log, TRACKED),
             (budget_log, BUDGETED),
             (partition_log, V0_7_0.level),
+            (run_log, V0_8_0.level),
         )
         for release in RELEASES
         if release.level >= lowest
