@@ -107,6 +107,7 @@ FOCUS: dict[str, dict[str, Any]] = {
     "corrupt-tails": _short(
         {"flip_needed_tail": 5, "flip_tail": 1, "kill": 1}, seconds=12.0, pause=0.8, load=60.0
     ),
+    "repeated-first-starts": _short({"repeat_first_start": 1}, pause=1.0, load=60.0),
     "full-disks": _short(
         {"full_disk": 1},
         seconds=16.0,

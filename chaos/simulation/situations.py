@@ -39,6 +39,7 @@ class Situation(StrEnum):
     # Logs and snapshots.
     TRUNCATED = "truncated log"
     TAIL_LOST = "lost journal tail"
+    BEGAN_LATE = "empty log in a running cluster"
     RESTART_FROM_SNAPSHOT = "restart from a snapshot alone"
     SNAPSHOT_KEEPS_ENTRIES = "snapshot that keeps later entries"
     BACKUP = "backup during faults"
@@ -128,7 +129,8 @@ class Situations(Observer):
     def appended(self, time: float, member: str, index: int, term: int, command: bytes) -> None:
         self._appended_at.setdefault((index, term), time)
         node = self._world.hosts[member].node
-        self._note(Situation.TAIL_LOST, node is not None and node.core.log.tail_cut)
+        if node is not None and node.core.log.abstains:
+            self._note(Situation.BEGAN_LATE if node.core.log.began_late else Situation.TAIL_LOST)
 
     def cut(self, time: float, member: str, index: int) -> None:
         self._note(Situation.TRUNCATED)

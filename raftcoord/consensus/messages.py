@@ -115,7 +115,7 @@ class AppendAnswer(Message, frozen=True, tag="append-answer"):
 
     Attributes:
         ok: if True, the log durably matches up to `index`; otherwise retry from `index`.
-        counts: whether the sender counts towards a quorum; False after it lost its log's tail.
+        counts: whether the sender counts towards a quorum; False while it `Journal.abstains`.
         full: whether the sender's disk is full.
         digest: (applied index, state digest) at the last checkpoint.
         matched: False if the response carries no log information, as after a `Heartbeat`.
@@ -248,12 +248,17 @@ class Survey(Message, frozen=True, tag="survey"):
 
 
 class SurveyAnswer(Message, frozen=True, tag="survey-answer"):
-    """Response to `Survey`. The sender omits itself if damaged, behind, slow or stopping."""
+    """Response to `Survey`. The sender omits itself if damaged, behind, slow or stopping.
+
+    Attributes:
+        tail_cut, began_late: why the sender abstains, if it does; see `Journal.abstains`.
+    """
 
     round: Number
     available: list[str]
     sync_seconds: Seconds | None = None
     tail_cut: bool = False
+    began_late: bool = False
 
 
 class Version(Message, frozen=True, tag="version"):

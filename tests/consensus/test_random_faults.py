@@ -116,7 +116,7 @@ class Storm:
         """Return whether A, B and C are all running, undamaged voters."""
         voters = [self.world[name] for name in self.world.members if name != "D"]
         return len(voters) == 3 and all(
-            raft.core.is_voter() and not raft.core.log.tail_cut for raft in voters
+            raft.core.is_voter() and not raft.core.log.abstains for raft in voters
         )
 
     def wipe(self, name: str) -> None:

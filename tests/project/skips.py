@@ -12,6 +12,7 @@ import pytest
 FORBID_SKIPS = "RAFTCOORD_FORBID_SKIPS"
 MACHINE_LIMITS = re.compile(
     r"there is no IPv6|no tmpfs can be mounted|the right to make a PID namespace|RWF_DSYNC"
+    r"|has no birth times"
 )
 """Reasons that stay allowed, because no installation removes them."""
 

@@ -81,6 +81,7 @@ class Member:
         runs: feature levels that the latest process supports.
         cluster: cluster name.
         moves: number of times the peer port has changed.
+        restore: creates the data as the restore did with which the cluster began, if any.
     """
 
     def __init__(self, name: str, number: int, seed: int) -> None:
@@ -102,6 +103,7 @@ class Member:
         self.heartbeat = RaftConfig.heartbeat
         self.levels = self.runs = LEVELS
         self.moves = 0
+        self.restore: Callable[[], None] | None = None
 
     @property
     def node(self) -> Node | None:

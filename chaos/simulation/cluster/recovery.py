@@ -134,7 +134,7 @@ def _all_vote(world: World) -> bool:
     return known.voters == set(world.members) == set(known.members) and all(
         member.node is not None
         and member.node.core.is_voter()
-        and not member.node.core.log.tail_cut
+        and not member.node.core.log.abstains
         for member in _running(world)
     )
 

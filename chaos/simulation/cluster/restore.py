@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from functools import partial
+
+from chaos.simulation.cluster.members import Member
 from chaos.simulation.cluster.participants import SimSender
 from chaos.simulation.cluster.world import World
 from chaos.simulation.profiles import PARTITIONS, Profile, replace
@@ -38,20 +41,31 @@ def restore(world: World, backup: list[bytes]) -> None:
     """Create each member's data as `raftcoord snapshot restore` does. Call it before `begin`."""
     known = {name: member.addresses for name, member in world.members.items()}
     birth = world.rng.randrange(1, 1 << 48)
-    for name, member in world.members.items():
-        successor = Successor()
-        successor.restore(backup)
-        first = successor.found_after((FORMER.name,))
-        member.start_as = "normal"
-        with world.loop.host(name):
-            env = member.create_environment(world.loop, world.sync, lambda _: None)
-            process = member.make(env, known, SimSender(world.participants, name, world.observers))
-            backups.make_data(
-                env,
-                process.node.settings,
-                first.chunks,
-                index=first.applied,
-                clock=first.clock,
-                birth=birth,
-            )
-        member.disk.crash()  # the command has exited, which releases the folder's lock
+    for member in world.members.values():
+        member.restore = partial(_restore_member, world, member, known, backup, birth)
+        member.restore()
+
+
+def _restore_member(
+    world: World,
+    member: Member,
+    known: dict[str, tuple[str, str]],
+    backup: list[bytes],
+    birth: int,
+) -> None:
+    successor = Successor()
+    successor.restore(backup)
+    first = successor.found_after((FORMER.name,))
+    member.start_as = "normal"
+    with world.loop.host(member.name):
+        env = member.create_environment(world.loop, world.sync, lambda _: None)
+        sender = SimSender(world.participants, member.name, world.observers)
+        backups.make_data(
+            env,
+            member.make(env, known, sender).node.settings,
+            first.chunks,
+            index=first.applied,
+            clock=first.clock,
+            birth=birth,
+        )
+    member.disk.crash()  # the command has exited, which releases the folder's lock

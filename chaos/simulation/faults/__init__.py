@@ -10,6 +10,7 @@ from chaos.simulation.faults import (
     clocks,
     corruption,
     disks,
+    first_start,
     folders,
     garbage,
     intruders,
@@ -40,6 +41,7 @@ CLUSTER_FAULTS: dict[str, Fault] = {
     **stalls.FAULTS,
     **other_cluster.FAULTS,
     **folders.FAULTS,
+    **first_start.FAULTS,
 }
 """The faults that `mixed` draws from. Reordering them changes the schedule of every seed."""
 FAULTS = CLUSTER_FAULTS | clients.FAULTS

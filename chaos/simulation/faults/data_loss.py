@@ -40,7 +40,7 @@ def is_intact(member: Member) -> bool:
     if node is None:
         # If it was wiped, we cannot tell whether it has become a voter again.
         return member.start_as == "normal" and not member.damaged
-    if node.core.log.tail_cut or not node.core.is_voter():
+    if node.core.log.abstains or not node.core.is_voter():
         return False
     return not member.damaged
 
@@ -50,7 +50,7 @@ def _has_healed(log: Journal) -> bool:
 
     A member killed before that point would find the corruption again.
     """
-    return not log.tail_cut and log.synced >= log.position
+    return not log.abstains and log.synced >= log.position
 
 
 def may_leave(world: World, victim: str) -> bool:

@@ -71,9 +71,10 @@ class Image:
 
 
 class Inode:
-    """A file, independent of its name."""
+    """A file, independent of its name. `number` is unique on its disk, and rises with time."""
 
-    def __init__(self) -> None:
+    def __init__(self, number: int) -> None:
+        self.number = number
         self.cached = Image()
         self.durable = Image()
         self.unsynced: list[Write | Resize] = []

@@ -15,7 +15,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
 
-from raftcoord.consensus.bootstrap.startup import require_initial
+from raftcoord.consensus.bootstrap.startup import new_salt, require_initial
 from raftcoord.consensus.environment import Environment, File, RealFile
 from raftcoord.consensus.rules.membership import Configuration, Member, encode_configuration
 from raftcoord.consensus.settings import NodeSettings
@@ -256,4 +256,5 @@ def write_initial_data(
         segment_bytes=settings.segment_bytes,
         snapshot=snapshots.write(meta, chunks),
         number=number,
+        salt=new_salt(settings, environment),
     )

@@ -133,7 +133,21 @@ def create_journal(
         recovery.numbered_files(disk.list(path)) if Journal.exists(environment, path) else {}
     )
     number = max(leftovers.values(), default=0) + 1
-    create_first_file(disk, path, owner, base, base[-1][1], settings.segment_bytes, number=number)
+    create_first_file(
+        disk,
+        path,
+        owner,
+        base,
+        commit=base[-1][1],
+        segment_bytes=settings.segment_bytes,
+        number=number,
+        salt=0 if incarnation else new_salt(settings, environment),
+    )
+
+
+def new_salt(settings: NodeSettings, environment: Environment) -> int:
+    """Return a salt for `Journal.folder_id`; 0 if no other member can remember a lost journal."""
+    return int.from_bytes(environment.random_bytes(4)) if len(settings.members) > 1 else 0
 
 
 def new_incarnation(environment: Environment) -> int:

@@ -18,7 +18,7 @@ from raftcoord.consensus.raft.core import CONFIGURATION, HEADER, KINDS, REGULAR,
 from raftcoord.consensus.raft.interfaces import StateMachine
 from raftcoord.consensus.rules.membership import EMPTY, Configuration, decode_configuration
 from raftcoord.consensus.settings import NodeSettings
-from raftcoord.consensus.storage import recovery
+from raftcoord.consensus.storage import marks, recovery
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.records import Entry
 from raftcoord.consensus.storage.snapshots import Snapshots
@@ -36,7 +36,8 @@ class StoppedNodeData:
         commit: highest index known to be committed.
         last: index of the last log entry.
         term: term of the last log entry.
-        cut: whether entries may be missing: the log's end was damaged, or this is a stale copy.
+        cut: whether entries may be missing: the log's end was damaged, the member had not caught up
+            after a loss, or this is a stale copy.
     """
 
     def __init__(self, environment: Environment, settings: NodeSettings) -> None:
@@ -81,7 +82,8 @@ class StoppedNodeData:
         member = self.members.members.get(settings.id)
         mine = found.header.incarnation
         self.votes = member is not None and member.voter and member.incarnation == mine
-        self.cut = found.cut == "damaged" or contents.tail_cut or found.is_stale
+        is_incomplete = marks.incompleteness(disk, folder, found) is not None
+        self.cut = found.cut == "damaged" or contents.abstains or is_incomplete
 
     def _follows(self, index: int) -> bool:
         """Return whether the log starts right after the snapshot, as `Journal.open` checks."""

@@ -2,6 +2,7 @@
 
 - `core`: shared state (term, role, log, configuration), on top of `binding` to PySyncObj.
 - `elections`: campaigns and votes.
+- `late_start`: abstention of a member whose log is empty although the cluster has run.
 - `replication`: appends and commits, with `deferral`, and one `progress` record per follower.
 - `reads`: linearizable reads.
 - `proposals`: commands from submission to outcome, with `pending`.

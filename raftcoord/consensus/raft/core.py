@@ -117,8 +117,8 @@ class Core(Binding):
         self.host, self.net, self.snapshots = host, transport, snapshots
         self.now = environment.monotonic
         self.send = transport.send
-        # A wiped node counts boots from the start, so the incarnation keeps request ids unique.
-        self.run_id = journal.incarnation << 16 | journal.boot & 0xFFFF
+        # A wiped node counts boots from the start, so the folder's id keeps request ids unique.
+        self.run_id = journal.folder_id << 16 | journal.boot & 0xFFFF
         self.required_sync = 0
         """Journal position that must be synced before `send_durable` sends a message."""
         self.crowding: Crowding = None

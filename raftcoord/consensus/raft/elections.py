@@ -112,7 +112,7 @@ class Elections:
 
     def _can_lead(self) -> bool:
         core = self._core
-        return core.may_campaign() and not core.log.tail_cut and not core.journal_hang
+        return core.may_campaign() and not core.log.abstains and not core.journal_hang
 
     def synced(self) -> None:
         """Continue an election that has waited for this node's disk."""
@@ -233,6 +233,11 @@ class Elections:
             core.hooks.stepped_down()
         self.set_leader(leader)
 
+    def withdraw(self) -> None:
+        """End any campaign of this node, and forget its leader."""
+        self._pre_vote_term = None
+        self.follow(self._core.term, None)
+
     def accept_leader(self, node: PeerNode, term: int) -> bool:
         """Follow `node` and return True, unless its term is stale."""
         core = self._core
@@ -281,7 +286,7 @@ class Elections:
             return  # the responses would pile up, and the node repeats its request
         heard_at = _NEVER if self.is_unheard or self._is_leader_stalled() else self.leader_heard_at
         quiet = core.now() - max(heard_at, self._voted_at)
-        granted = not core.log.tail_cut and grants_pre_vote(
+        granted = not core.log.abstains and grants_pre_vote(
             next_term=m.next_term,
             term=core.term,
             mine=core.last(),
@@ -331,7 +336,7 @@ class Elections:
     def on_vote_request(self, node: PeerNode, m: msg.VoteRequest) -> None:
         """Consider a vote for any node of the cluster. The candidate decides which votes count."""
         core = self._core
-        grants = not core.log.tail_cut and grants_vote(
+        grants = not core.log.abstains and grants_vote(
             request_term=m.term,
             term=core.term,
             voted_for=core.voted_for,

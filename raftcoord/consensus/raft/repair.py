@@ -38,9 +38,8 @@ RETRY_DELAY: Final = 2.0
 LOOK_INTERVAL: Final = 1.0
 """Seconds between two looks for the folders, while no file is damaged."""
 CANNOT_WRITE: Final = (
-    "This node can neither write its folder again nor mark a copy of it as outdated, so never"
-    " restart it on a copy. Put the original folder back, or follow the runbook 'Replace lost or"
-    " damaged data'"
+    "This node cannot write its folder again. Put the original folder back, or follow the runbook"
+    " 'Replace lost or damaged data'"
 )
 
 

@@ -420,7 +420,7 @@ class Replication:
             round=number,
             ok=ok,
             index=index,
-            counts=not core.log.tail_cut,
+            counts=not core.log.abstains,
             full=core.log.full,
             digest=self.digests.last,
             matched=matched,
@@ -518,7 +518,7 @@ class Replication:
             if self._matched[0] != m.term or plan.index > self._matched[1]:
                 self._matched = (m.term, plan.index, node.id)
             self._learn_commit(min(m.commit, plan.index))
-            if (self.ready_term != m.term or core.log.tail_cut) and plan.index >= m.commit:
+            if (self.ready_term != m.term or core.log.abstains) and plan.index >= m.commit:
                 self._caught_up(m)
         else:
             self._commit_matched(m.term, m.commit)
@@ -557,8 +557,8 @@ class Replication:
         if core.term_at(m.commit) != m.term:
             return
         # The leader has committed in its own term, so its commit index covers every write ever
-        # acknowledged, including any that this log lost through damage.
-        if core.log.tail_cut:
+        # acknowledged, including any that this member has lost.
+        if core.log.abstains:
             core.log.heal()
             core.required_sync = core.log.position
         if self.ready_term != m.term:

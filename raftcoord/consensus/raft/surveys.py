@@ -76,11 +76,10 @@ class Surveys:
             if answer.sync_seconds is not None and self._answered_at[name] > since
         }
 
-    def has_tail_cut(self, name: str) -> bool:
-        """Return whether a voter has reported a damaged last record within `FRESH`."""
-        answer = self._answers.get(name)
+    def fresh_answer(self, name: str) -> msg.SurveyAnswer | None:
+        """Return a voter's response, if it has sent one within `FRESH`."""
         since = self._core.now() - FRESH
-        return answer is not None and answer.tail_cut and self._answered_at[name] > since
+        return self._answers[name] if self._answered_at.get(name, since) > since else None
 
     def serving_without_me(self) -> list[str]:
         """Return the voters that have reported themselves, but not this node, within `FRESH`.
@@ -108,7 +107,8 @@ class Surveys:
             round=m.round,
             available=sorted(available),
             sync_seconds=core.sync_seconds,
-            tail_cut=core.log.tail_cut,
+            tail_cut=core.log.abstains and not core.log.began_late,
+            began_late=core.log.began_late,
         )
         core.send(node, answer)
 

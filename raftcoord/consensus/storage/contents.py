@@ -21,19 +21,23 @@ class Contents:
     """State that results from all records so far.
 
     Attributes:
+        abstains, began_late: see `Journal`.
+        salt: see `Journal.folder_id`.
         entries: the log. The list is changed in place and never replaced.
         starts: by file number, the lowest index from which all live entries are stored in that file
             or a later one. Earlier files are needed only for lower indices.
     """
 
     __slots__ = (
+        "abstains",
+        "began_late",
         "boot",
         "commit",
         "entries",
         "floor",
+        "salt",
         "snapshot",
         "starts",
-        "tail_cut",
         "term",
         "vote",
     )
@@ -46,8 +50,10 @@ class Contents:
         self.vote: str | None = None
         self.commit = 0
         self.snapshot: SnapshotMarker | None = None
-        self.tail_cut = False
+        self.abstains = False
+        self.began_late = False
         self.boot = 0
+        self.salt = 0
         self.starts: dict[int, int] = {}
 
     @property
@@ -59,6 +65,11 @@ class Contents:
     def last(self) -> int:
         """Index of the log's last entry."""
         return self.next - 1
+
+    def heal(self) -> None:
+        """End the abstention, whatever its cause."""
+        self.abstains = False
+        self.began_late = False
 
     def begin(self, number: int) -> None:
         """Record that the file `number` starts at the next entry."""
@@ -152,6 +163,6 @@ class Contents:
         elif kind == Kind.BOOT:
             self.boot = records.read_number(payload)
         elif kind == Kind.HEALED:
-            self.tail_cut = False
+            self.heal()
         elif kind != Kind.SYNCED:
             raise Inconsistent(f"a record of the unknown type {kind:#x}")

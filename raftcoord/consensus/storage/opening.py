@@ -25,18 +25,21 @@ def create_first_file(
     segment_bytes: int,
     snapshot: SnapshotMarker | None = None,
     number: int = 1,
+    salt: int = 0,
 ) -> None:
     """Write a journal's first file atomically.
 
     Args:
         number: the file's number. If it exceeds the numbers of an existing journal, the new journal
             replaces that one.
+        salt: see `Journal.folder_id`.
 
     Raises:
         Inconsistent: the entries are not consecutive, or end before the commit index.
     """
     _, first_index, _ = base[0]
     contents = Contents(first_index)
+    contents.salt = salt
     needed = sum(len(command) + 64 for command, _, _ in base) + 256
     data, size = segments.first_bytes(contents, owner, (0, 0), number, needed, segment_bytes)
     start = records.seed(owner.cluster, owner.node, number)
@@ -72,7 +75,7 @@ def reopen(disk: Disk, folder: str, found: Recovered, segment_bytes: int) -> Seg
         return last
     last.file.close()
     contents = found.contents
-    contents.tail_cut = contents.tail_cut or found.cut == "damaged"
+    contents.abstains = contents.abstains or found.cut == "damaged"
     found.highest += 1
     previous = (found.number, found.end)
     owner = found.header.owner

@@ -154,7 +154,8 @@ class _Reader:
         contents = oldest_header.contents()
         for number, after in pairwise(chain):
             self._replay_whole(number, headers[after], contents, records_start[number])
-        contents.tail_cut = newest_header.tail_cut
+        contents.abstains = newest_header.abstains
+        contents.began_late = newest_header.began_late
         # Only the last file may end in a torn write: the others were synced before it was begun.
         data = self._read(last)
         if len(data) < newest_header.size:

@@ -48,7 +48,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
         previous: number of the previous file; 0 in a journal's first file.
         previous_end: offset at which the previous file's records end; 0 in the first file.
         next: index of the next entry.
-        boot, term, vote, commit, snapshot, tail_cut: see `Contents`.
+        boot, term, vote, commit, snapshot, abstains: see `Contents`.
+        began_late, salt: likewise. Builds before 0.9.0 neither write nor read them.
     """
 
     cluster: str
@@ -63,7 +64,9 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     vote: str | None
     commit: int
     snapshot: SnapshotMarker | None
-    tail_cut: bool
+    abstains: bool
+    began_late: bool = False
+    salt: int = 0
 
     @classmethod
     def of(cls, contents: Contents, owner: Owner, previous: tuple[int, int], size: int) -> "Header":
@@ -81,7 +84,9 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
             vote=contents.vote,
             commit=contents.commit,
             snapshot=contents.snapshot,
-            tail_cut=contents.tail_cut,
+            abstains=contents.abstains,
+            began_late=contents.began_late,
+            salt=contents.salt,
         )
 
     @property
@@ -95,7 +100,9 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
         contents.boot = self.boot
         contents.term, contents.vote = self.term, self.vote
         contents.commit, contents.snapshot = self.commit, self.snapshot
-        contents.tail_cut = self.tail_cut
+        contents.abstains = self.abstains
+        contents.began_late = self.began_late
+        contents.salt = self.salt
         return contents
 
     def agrees(self, contents: Contents) -> bool:
@@ -106,7 +113,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
             and (self.term, self.vote) == (contents.term, contents.vote)
             and self.commit == contents.commit
             and self.snapshot == contents.snapshot
-            and (self.tail_cut or not contents.tail_cut)
+            and (self.abstains or not contents.abstains)
         )
 
 

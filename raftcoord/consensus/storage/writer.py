@@ -247,6 +247,10 @@ class JournalWriter:
         self._batches.append(self._batch)
         self._offset = offset + len(first)
 
+    def _begin_file(self) -> None:
+        """Let the next record begin a new file, by treating the current one as full."""
+        self._limit = 0
+
     def _roll(self, size: int) -> bytes:
         """Continue in the next file, with space for `size` bytes. Return its header."""
         self._close_batch()

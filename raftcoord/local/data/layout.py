@@ -8,6 +8,7 @@ import random
 import shlex
 import socket
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -256,6 +257,17 @@ def free_port(count: int) -> int:
         if _reserve(port) and all(is_free(one) and is_free(one + PEER_OFFSET) for one in numbers):
             return port
     raise ClusterError("no free ports were found on 127.0.0.1; stop the programs that use them")
+
+
+def accept_copy(data: Path) -> None:
+    """Let a node start on this folder even if it was copied from a node that had not stopped.
+
+    Only for the nodes of `local` and `--dev`, whose folders get cached or zipped at any time.
+    `raftcoord.consensus.storage.marks` writes these files.
+    """
+    for mark in data.glob("journal/running-*"):
+        with suppress(OSError):  # the node reports a folder that it cannot write
+            mark.unlink()
 
 
 def _reserve(port: int) -> bool:

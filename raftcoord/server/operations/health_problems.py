@@ -45,6 +45,11 @@ PROBLEMS: Final = {
         " {sync_ms} ms; check the volume, and start any voter that is down"
     ),
     "last-record-damaged": TAIL_CUT,
+    "began-empty": (
+        "{member} has lost its data, or had its first start after the others, so it votes only"
+        " after a leader has caught it up: start the other voters. If a majority has lost its data,"
+        ' keep the remaining data, and follow the runbook "Recover from a lost majority"'
+    ),
     "catching-up": "{node} has not caught up with {leader} yet",
     "member-disconnected": "{member} is not connected to {node}",
     "other-cluster": (

@@ -91,7 +91,7 @@ class Cluster(Observer):
     def delivered(self, time: float, source: str, target: str, sent: float, data: bytes) -> None:
         self.slowest = max(self.slowest, time - sent)
         if target in self.hosts and (node := self.hosts[target].node):
-            self.tail_was_cut |= node.core.log.tail_cut
+            self.tail_was_cut |= node.core.log.abstains
 
     def inject(self, fault: str, effect: Callable[["Cluster"], object]) -> None:
         """Inject the fault with one seed after another until it has the effect."""

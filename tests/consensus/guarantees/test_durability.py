@@ -23,7 +23,7 @@ def test_no_node_leads_after_all_lost_their_tail() -> None:
         world.damage(name, "value-6")
     for name in "ABC":
         world.start(name)
-        assert world[name].core.log.tail_cut
+        assert world[name].core.log.abstains
     for name in "ABCABC":
         world.campaign(name)
         world.exchange(rounds=6)

@@ -191,7 +191,8 @@ class World:
             journal = self.members[y].journal
             features = self.members[y].raft.core.settings.features
             level = 1 if features is None else features.known
-            self.ends[x, y] = Link(y, journal.incarnation, journal.boot, level)
+            founding = self.members[y].raft.identity.founding
+            self.ends[x, y] = Link(y, journal.incarnation, journal.boot, level, founding)
         for x, y in ((a, b), (b, a)):
             self.members[x].wire._onNodeConnected(PeerNode(y))
 

@@ -125,7 +125,7 @@ def damaged(*, segment: int = 1 << 16) -> tuple[World, list[str]]:
     world.damage("F", "value-1")
     for name in "AF":
         world.start(name)
-    assert world["F"].core.log.tail_cut
+    assert world["F"].core.log.abstains
     assert world.holds("F", "value-0")
     assert not world.holds("F", "value-1")
     assert world["A"].core.commit < world["A"].core.last().index
@@ -158,7 +158,7 @@ def test_tail_cut_neither_votes_nor_campaigns_nor_counts() -> None:
     world.connect("A", "C")
     world.pump(rounds=3)
     assert acknowledged(results) == ["new"]
-    assert not world["F"].core.log.tail_cut, "A committed in its own term, and F holds all of that"
+    assert not world["F"].core.log.abstains, "A committed in its own term, and F holds all of that"
     assert world.seen("F") == [*values, "new"]
     world.isolate("C")
     again = world.propose("A", "with F")
@@ -203,15 +203,15 @@ def test_tail_cut_is_not_healed_by_a_leader_that_committed_nothing_in_its_term()
             world.exchange("CF", rounds=6)
             assert world.leaders == "", "only A has all that was acknowledged"
     world.restart("F")
-    assert world["F"].core.log.tail_cut, "that it was cut is durable"
+    assert world["F"].core.log.abstains, "that it was cut is durable"
     world.start("A")
     world.connect("A", "C")
     world.elect("A")
     world.pump(rounds=4)
     assert world.seen("F") == world.seen("C") == world.seen("A") == values
-    assert not world["F"].core.log.tail_cut
+    assert not world["F"].core.log.abstains
     world.restart("F", power=True)
-    assert not world["F"].core.log.tail_cut, "and so is that it was healed"
+    assert not world["F"].core.log.abstains, "and so is that it was healed"
 
 
 def test_tail_cut_by_a_power_cut_is_no_damage() -> None:
@@ -221,7 +221,7 @@ def test_tail_cut_by_a_power_cut_is_no_damage() -> None:
     world.propose("A", "value")
     world.deliver("A", "B")
     world.restart("B", power=True)
-    assert not world["B"].core.log.tail_cut
+    assert not world["B"].core.log.abstains
     world.pump(rounds=2)
     assert world.seen("B") == ["value"]
 

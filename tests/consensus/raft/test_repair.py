@@ -89,7 +89,7 @@ def state(world: World) -> object:
     world.tick("B")
     core = world["B"].core
     pending = [world.holds("B", payload) for payload in UNCOMMITTED]
-    return core.term, core.voted_for, core.last(), pending, core.log.tail_cut, core.log.incarnation
+    return core.term, core.voted_for, core.last(), pending, core.log.abstains, core.log.incarnation
 
 
 def restarts_unchanged(world: World) -> None:
@@ -154,7 +154,7 @@ def crash_during_repair(
     world.kill("B")
     if place == "last record":  # it could start before, without that record
         world.start("B")
-        assert world["B"].core.log.tail_cut or state(world) == before
+        assert world["B"].core.log.abstains or state(world) == before
         assert world.holds("B", UNCOMMITTED[0])
         return True
     try:
@@ -287,7 +287,8 @@ def test_damage_that_returns_is_replaced_each_time() -> None:
         retry(world)
     assert world["B"].core.counters["damaged_files"] == 22
     assert world.disks["B"].list(SNAPSHOTS) == [marker_of(world).name]
-    assert len(world.disks["B"].list(JOURNAL)) == 2, "the replacement and the spare file"
+    names = [name.partition("-")[0] for name in world.disks["B"].list(JOURNAL)]
+    assert names == ["journal", "journal", "running"], "the replacement, the spare file, one mark"
     restarts_unchanged(world)
 
 
@@ -335,7 +336,7 @@ def test_replacement_remembers_a_dropped_tail() -> None:
     world.disks["B"].flip(*record(world, VALUES[0]))
     next_pass(world)
     assert world["B"].core.counters["damaged_files"] == 1
-    assert world.restart("B", power=True).journal.tail_cut
+    assert world.restart("B", power=True).journal.abstains
 
 
 def test_files_that_grow_or_vanish_during_a_pass_are_not_damaged(

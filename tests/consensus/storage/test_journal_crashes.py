@@ -132,7 +132,7 @@ def test_killed_at_every_operation(scenario: str) -> None:
                 world.crash(cut)
                 world.open()
                 world.check()
-                assert not world.journal.tail_cut
+                assert not world.journal.abstains
                 world.run([("add", 2), ("vote",), ("sync",)])
                 world.crash(NothingKept())
                 world.open()
@@ -161,7 +161,7 @@ def test_killed_again_at_every_operation_of_the_open(scenario: str) -> None:
             world.crash(Random(seed + again) if rng.random() < 0.7 else None)
             world.open()
             world.check()
-            assert not world.journal.tail_cut
+            assert not world.journal.abstains
             if not dead:
                 break
 
@@ -222,7 +222,7 @@ def test_random_steps_with_random_crashes(
             if not killed(lambda w=world: w.open() and None):
                 break
         world.check()
-        assert not world.journal.tail_cut
+        assert not world.journal.abstains
 
 
 @settings(max_examples=200, deadline=None)

@@ -1,4 +1,4 @@
-"""Journal corruption: when recovery fails, drops the tail silently, or sets `tail_cut`."""
+"""Journal corruption: when recovery fails, drops the tail silently, or sets `abstains`."""
 
 from collections.abc import Callable
 from random import Random
@@ -51,7 +51,7 @@ def test_a_flipped_bit_after_the_last_marker_sets_tail_cut() -> None:
     world.crash()
     world.disk.flip(file(1), offset + 50, 3)
     world.open()
-    assert world.journal.tail_cut
+    assert world.journal.abstains
     assert world.journal[-1][1] == 3
     assert world.journal.getRaftCommitIndex() == 3
 
@@ -67,7 +67,7 @@ def test_any_flipped_bit_in_the_last_batch_sets_tail_cut() -> None:
         twin.crash()
         twin.disk.flip(file(1), at, rng.randrange(8))
         twin.open()
-        assert twin.journal.tail_cut, f"byte {at}"
+        assert twin.journal.abstains, f"byte {at}"
         assert twin.journal[-1][1] >= 3
 
 
@@ -80,17 +80,17 @@ def test_a_cut_is_remembered_until_it_healed() -> None:
     world.open()
     for _ in range(3):
         world.crash(NothingKept())
-        assert world.open().tail_cut
+        assert world.open().abstains
     world.journal.add(b"from the leader", world.journal[-1][1] + 1, 0)
     world.sync()
     world.journal.heal()
-    assert not world.journal.tail_cut
+    assert not world.journal.abstains
     world.crash(NothingKept())
-    assert world.open().tail_cut, "healing was not synced"
+    assert world.open().abstains, "healing was not synced"
     world.journal.heal()
     world.sync()
     world.crash(NothingKept())
-    assert not world.open().tail_cut
+    assert not world.open().abstains
     assert world.journal[-1][0] == b"from the leader"
 
 
@@ -105,7 +105,7 @@ def test_a_cut_is_remembered_through_new_files() -> None:
         world.journal.add(bytes(300), index, 0)
     world.sync()
     world.crash(NothingKept())
-    assert world.open().tail_cut
+    assert world.open().abstains
 
 
 def test_a_torn_batch_is_dropped_silently() -> None:
@@ -116,7 +116,7 @@ def test_a_torn_batch_is_dropped_silently() -> None:
         assert killed(world.sync)
         world.crash(Random(seed))
         world.open()
-        assert not world.journal.tail_cut
+        assert not world.journal.abstains
         assert world.journal[-1][1] >= 3
         left.add(world.journal[-1][1])
     assert len(left) > 2, "torn at several places"
@@ -129,7 +129,7 @@ def test_dropped_records_never_reappear() -> None:
     image = world.disk._inode(file(1)).cached
     image.put(2 * SECTOR, bytes(SECTOR))
     world.open()
-    assert not world.journal.tail_cut
+    assert not world.journal.abstains
     assert world.journal[-1][1] == 4, "5 was torn, 6 and 7 are whole behind it"
     world.model.entries = world.journal[:]
     world.history, world.durable = [world.model.copy()], 0
@@ -160,10 +160,10 @@ def test_a_damaged_header_of_an_unmarked_file_sets_tail_cut() -> None:
     world.crash()
     world.disk.flip(file(number), 30)
     world.open()
-    assert world.journal.tail_cut
+    assert world.journal.abstains
     assert file(number) not in [f"{FOLDER}/{name}" for name in world.disk.list(FOLDER)]
     world.crash(NothingKept())
-    assert world.open().tail_cut
+    assert world.open().abstains
 
 
 @pytest.mark.parametrize("adds", [2, 12])
@@ -179,7 +179,7 @@ def test_tail_cut_survives_a_kill_during_open(adds: int) -> None:
 
     twin = damage()
     first = twin.disk.operations + 1
-    assert twin.open().tail_cut
+    assert twin.open().abstains
     for number in range(first, twin.disk.operations + 1):
         for moment in ("before", "middle", "after"):
             for cut in (None, NothingKept(), Random(1), Random(2)):
@@ -187,7 +187,7 @@ def test_tail_cut_survives_a_kill_during_open(adds: int) -> None:
                 world.disk.hook = kill_at(number, moment)
                 killed(lambda w=world: w.open() and None)
                 world.crash(cut)
-                assert world.open().tail_cut
+                assert world.open().abstains
 
 
 def marked(world: World) -> None:
@@ -201,7 +201,7 @@ def reset(world: World) -> None:
 
 
 def healed(world: World) -> None:
-    world.journal._contents.tail_cut = True
+    world.journal._contents.abstains = True
     world.journal.heal()
 
 

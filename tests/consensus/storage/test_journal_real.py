@@ -193,7 +193,7 @@ def test_killed_while_it_writes(tmp_path: Path) -> None:
         last = [line for line in lines if line.endswith("\n")][-1]
         index, term, snapshot = map(int, last.split())
         journal = open_(tmp_path)
-        assert not journal.tail_cut
+        assert not journal.abstains
         assert journal[-1][1] >= index > floor
         assert journal.getCurrentTerm() >= term
         assert (0 if journal.snapshot is None else journal.snapshot.index) >= snapshot

@@ -82,6 +82,7 @@ def test_damage_is_named_instead_of_an_election() -> None:
     assert found == [
         ("file-damaged", {"node": "n1", "file": "second"}),
         ("last-record-damaged", {"member": "n1"}),
+        ("began-empty", {"member": "n2"}),
         ("file-replaced", {"node": "n1", "file": "first"}),
     ]
 
@@ -96,6 +97,7 @@ def every_damage_problem() -> list[HealthProblem]:
     known = status(
         leader=None,
         own=member(tail_cut=True),
+        peers={"n2": member(began_late=True)},
         damaged=("second",),
         last_replaced="first",
         counters={"damaged_files": 2},

@@ -141,4 +141,4 @@ def _can_transfer(world: Any, leader: str, core: Any) -> bool:
 def _is_healthy(world: Any, name: str) -> bool:
     """Return whether the member is working, its disk is not stalled, and its log is whole."""
     member = world.members.get(name)
-    return is_working(world, name) and not (member.env.is_stalled or member.node.core.log.tail_cut)
+    return is_working(world, name) and not (member.env.is_stalled or member.node.core.log.abstains)

@@ -139,15 +139,18 @@ def _disk_problems(status: NodeStatus) -> Iterator[HealthProblem]:
 def _node_problems(status: NodeStatus) -> Iterator[HealthProblem]:
     if status.own is None:
         yield HealthProblem("not-a-member", node=status.id)
-    damaged = [name for name, member in members_of(status).items() if member.tail_cut]
-    for name in damaged:
-        yield HealthProblem("last-record-damaged", member=name)
+    abstaining = [
+        HealthProblem("began-empty" if member.began_late else "last-record-damaged", member=name)
+        for name, member in members_of(status).items()
+        if member.began_late or member.tail_cut
+    ]
+    yield from abstaining
     if status.leader is None and (disks := _election_problems(status)):
         yield from disks
     elif is_cut_off(status):
         yield HealthProblem("cut-off", node=status.id)
     elif status.leader is None:
-        if not damaged:  # otherwise that is the likely cause, and not an election
+        if not abstaining:  # otherwise that is the likely cause, and not an election
             yield HealthProblem("no-leader", node=status.id)
     elif not status.ready and not status.full:
         yield HealthProblem("catching-up", node=status.id, leader=status.leader)

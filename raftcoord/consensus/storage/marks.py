@@ -1,0 +1,133 @@
+"""Empty files by which a starting node recognizes a journal that may lack acknowledged records.
+
+Such a journal is valid in itself, only shorter, and the node cannot mark a copy that it never sees.
+So the node marks the original. While it runs, it keeps a `RunningMark`, whose name has that file's
+own birth time and inode number. Copying cannot preserve a birth time, whereas renames, mounts,
+`chown` and reboots do. An orderly stop adds a `StopMark`, whose name has the end of the journal.
+
+                    original    copy
+    stopped         starts      starts
+    not stopped     starts      refused: the node may have gone on writing to the original
+
+A journal that ends before its `StopMark` is refused in any case. The names carry all data, because
+an empty file needs no disk space and cannot be torn.
+
+An image of a whole file system looks like the original. So does any folder from a file system
+without birth times, where only `DataFolders.guard` protects against copies.
+"""
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple, TypeVar
+
+from raftcoord.consensus.environment import Disk
+from raftcoord.consensus.storage import segments
+from raftcoord.consensus.storage.recovery import Recovered, damaged
+from raftcoord.consensus.storage.segments import Watermark
+from raftcoord.errors import DataDamaged
+
+
+class RunningMark(NamedTuple):
+    """Mark of a running process. `number` and `end` are the `Watermark` at which it was written."""
+
+    incarnation: int
+    boot: int
+    number: int
+    end: int
+    birth_time: int
+    inode: int
+
+
+class StopMark(NamedTuple):
+    """Mark of a process that has acknowledged nothing after the `Watermark` (`number`, `end`)."""
+
+    incarnation: int
+    boot: int
+    number: int
+    end: int
+
+
+_Mark = TypeVar("_Mark", RunningMark, StopMark)
+_PREFIXES: Final = {RunningMark: "running-", StopMark: "stopped-"}
+_DRAFT: Final = f"{_PREFIXES[RunningMark]}draft"
+
+
+def mark_running(disk: Disk, folder: str, incarnation: int, boot: int, since: Watermark) -> None:
+    """Replace all marks by that of this process. Blocks."""
+    draft = f"{folder}/{_DRAFT}"
+    if disk.exists(draft):
+        disk.remove(draft)
+    former = [name for name in disk.list(folder) if name.startswith(tuple(_PREFIXES.values()))]
+    disk.open(draft, create=True).close()
+    if (birth_time := disk.birth_time(draft)) is None:
+        disk.remove(draft)
+    else:
+        mark = RunningMark(incarnation, boot, *since, birth_time, disk.inode(draft).number)
+        disk.rename(draft, _path(folder, mark))
+    for name in former:  # last, so that a copy made meanwhile has a mark
+        disk.remove(f"{folder}/{name}")
+    disk.sync_dir(folder)
+
+
+def mark_stopped(disk: Disk, folder: str, incarnation: int, boot: int, end: Watermark) -> None:
+    """Record that this process acknowledges nothing after `end`. Blocks."""
+    disk.open(_path(folder, StopMark(incarnation, boot, *end)), create=True).close()
+    disk.sync_dir(folder)
+
+
+def incompleteness(disk: Disk, folder: str, found: Recovered) -> DataDamaged | None:
+    """Return the error for a journal that may lack acknowledged records, or None. Blocks."""
+    last_file = f"{folder}/{segments.name(found.number)}"
+    if found.is_stale:
+        problem = (
+            "the journal ends here, but the node had acknowledged more when it found its files"
+            " deleted or replaced. If the original folder exists, put it back"
+        )
+        return damaged(last_file, found.end, problem)
+    names = disk.list(folder)
+    stops = list(_marks(StopMark, names, found))
+    ends_early = any((found.number, found.end) < (stop.number, stop.end) for stop in stops)
+    if ends_early and found.cut != "damaged":  # after a damaged record, the node abstains instead
+        problem = (
+            "the journal ends here, but was longer when the node stopped. If this folder is a copy,"
+            " start on the original, or copy that again"
+        )
+        return damaged(last_file, found.end, problem)
+    # The marks of other boots come from an rsync without --delete, or an older version ran since.
+    if any(stop.boot == found.contents.boot for stop in stops):
+        return None
+    watermarks = list(filter(None, map(segments.watermark_of, names)))
+    for mark in _marks(RunningMark, names, found):
+        # A later watermark says how much the node had acknowledged, and this journal reaches it.
+        is_vouched_for = any(watermark >= (mark.number, mark.end) for watermark in watermarks)
+        if mark.boot == found.contents.boot and not is_vouched_for and _is_copy(disk, folder, mark):
+            path = _path(folder, mark)
+            text = (
+                f"{folder} was copied from a node that had not been stopped, so it may lack"
+                " acknowledged writes. Start on the original, or stop the node and copy that again."
+                " Only if the node had crashed before this copy was made, and has not run since,"
+                f" delete the file {path} and start again"
+            )
+            return DataDamaged(text, file=path, offset=0)
+    return None
+
+
+def _is_copy(disk: Disk, folder: str, mark: RunningMark) -> bool:
+    path = _path(folder, mark)
+    if (birth_time := disk.birth_time(path)) is None:
+        return disk.inode(path).number != mark.inode
+    # Only a later time counts: after a power failure, btrfs of before 2025 can report nonsense.
+    return birth_time > mark.birth_time
+
+
+def _path(folder: str, mark: RunningMark | StopMark) -> str:
+    return f"{folder}/{_PREFIXES[type(mark)]}{'-'.join(map(str, mark))}"
+
+
+def _marks(kind: type[_Mark], names: list[str], found: Recovered) -> Iterator[_Mark]:
+    """Yield the marks of one kind that belong to the journal's incarnation."""
+    for name in names:
+        numbers = name.removeprefix(_PREFIXES[kind]).split("-")
+        if len(numbers) == len(kind._fields) and all(map(str.isdecimal, numbers)):
+            mark = kind._make(map(int, numbers))
+            if mark.incarnation == found.header.incarnation:
+                yield mark
