@@ -9,7 +9,6 @@
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
-from datetime import UTC, datetime
 from operator import attrgetter
 from typing import Any, TypeVar
 
@@ -176,18 +175,6 @@ class Access:
         """Return the Unix time in ms at which a lifetime would end if cluster time never paused."""
         created, lifetime = self.created.get(credential), self.lifetimes.get(credential)
         return None if created is None or lifetime is None else created + lifetime.ttl
-
-    def require_unexpired(self, credential: str, unix_time: float) -> None:
-        """Raise Unauthenticated if a credential's lifetime has passed on a node's wall clock.
-
-        Cluster time omits outages, and a restore turns it back. Only the node that gets a request
-        checks this, and deletes nothing: a wrong clock must not end credentials for good.
-        """
-        end = self.intended_end(credential)
-        if end is not None and end <= unix_time * 1000:
-            now = f"{datetime.fromtimestamp(unix_time, UTC):%Y-%m-%dT%H:%M:%SZ}"
-            text = f"the credential has expired; this node's clock shows {now}"
-            raise Unauthenticated(text, reason="unknown")
 
     def present(self, table: Table[str, _R]) -> Iterable[tuple[str, _R]]:
         """Return the rows of a table, without those that the current entry has deleted."""

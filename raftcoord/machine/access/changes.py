@@ -5,7 +5,7 @@ count, because the state machine cannot know whether they still work. Neither do
 with a lifetime, so an expiry can neither lock the operators out nor turn access control off.
 
 A credential is deleted by cluster time, so no wrong wall clock can destroy it. Nodes may reject it
-earlier; see `Access.require_unexpired`.
+earlier; see `server.credential_expiry`.
 """
 
 from functools import cache

@@ -42,6 +42,7 @@ from raftcoord.errors import (
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.locks import holder_of
 from raftcoord.machine.machine import Applied, Machine
+from raftcoord.server.credential_expiry import require_unexpired
 from raftcoord.server.flow.shared_limit import SharedLimit
 from raftcoord.server.gateway.early_rejection import is_contended, refusal
 from raftcoord.server.gateway.in_flight import Submission
@@ -323,7 +324,7 @@ class LockWaiters:
         try:
             access.check(wait.command, *wait.caller)
             if wait.caller.credential in access.lifetimes.rows:
-                access.require_unexpired(wait.caller.credential, self._unix_time())
+                require_unexpired(access, wait.caller.credential, self._unix_time())
         except (Unauthenticated, Forbidden) as error:
             return error.with_traceback(None)
         return None

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 from multidict import CIMultiDict
@@ -13,6 +14,7 @@ from raftcoord.server.app import ALL, build
 from raftcoord.server.grpc.services import METHODS
 from raftcoord.server.handling.auth import new_credential
 from raftcoord.server.handling.request import Request
+from raftcoord.server.operations.leader.founding import begins_closed
 from raftcoord.server.routes import etcd
 from raftcoord.server.routes.dtm import handlers as dtm
 from tests.server.connections.test_access import HOLD, streamed
@@ -171,5 +173,6 @@ async def test_a_restored_cluster_is_as_closed_as_its_backup(closed: bool) -> No
         successor = Successor()
         successor.restore(old.machine.pack())
         new.machine.restore(successor.found_cluster("old"))
+        found(new, closed=begins_closed(new.machine, replace(new.node.status(), peers={})))
         expose(new)
         assert new.context.auth.is_closed(new.machine) == closed
