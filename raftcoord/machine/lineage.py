@@ -4,7 +4,7 @@ A name does not tell: a cluster that has lost its data is founded again under th
 founding leaves a counter with a random value (see `founding`), and a restore keeps all counters. A
 state thus lists the foundings of its cluster and of every ancestor.
 
-Clusters that version 0.1.0b has founded or restored lack that counter.
+A founding or restore by a version before 0.2.0 has left no such counter.
 """
 
 from collections.abc import Iterable

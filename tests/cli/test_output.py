@@ -87,6 +87,12 @@ def test_cut_lists_of_holders_and_waiters_are_marked(cli: Cli) -> None:
     assert "repeat the command" not in cli.run("lock", "release", "read")
 
 
+def test_a_closed_lock_shows_when_it_opens(cli: Cli) -> None:
+    with cli.here.client() as client, client.lock("a", hold_at_least=600):
+        assert "opens in" not in cli.run("lock", "ls")
+    assert all("opens in (s)" in cli.run("lock", command, "a") for command in ("ls", "get"))
+
+
 def test_names_are_escaped_and_json_keeps_its_value(cli: Cli) -> None:
     with cli.here.client() as client:
         client.lock(NAME, meta={"note": TEXT}).acquire()

@@ -19,7 +19,7 @@ def test_a_client_switches_to_the_successor(driver: Driver) -> None:
             driver.cluster.do(lambda server: found_cluster(server, "test-2"))
             driver.cluster.hang_up()
             await driver.until(former.lost.is_set)
-            async with driver.inside(driver.client.lock("a", ttl=2)) as grant:
+            async with driver.inside(driver.client.lock("b", ttl=2)) as grant:  # "a" stays closed
                 assert grant.token > LEAP > former.token
             await driver.until(lambda: driver.cluster.do(_members) == 1)
 
