@@ -124,7 +124,7 @@ def _running(world: World) -> list[Member]:
 def _all_vote(world: World) -> bool:
     """Return whether there is a leader and the voters are exactly the members, all able to vote.
 
-    A member that lost its journal's tail cannot vote until it has caught up.
+    A member with a damaged tail or an empty log cannot vote until it has caught up.
     """
     for member in list(world.members.values()):
         _start_if_missing(world, member)
@@ -134,6 +134,7 @@ def _all_vote(world: World) -> bool:
     return known.voters == set(world.members) == set(known.members) and all(
         member.node is not None
         and member.node.core.is_voter()
+        and member.node.core.last().term > 0
         and not member.node.core.log.abstains
         for member in _running(world)
     )

@@ -78,4 +78,10 @@ class LateStart:
         if isinstance(message, msg.PreVote) and message.next_term == _NO_TERM:
             self._responders.add(node.id)
             self.is_asking = not is_quorum(self._responders, self._core.voters)
+        elif isinstance(message, msg.SnapshotChunk):
+            # A leader repeats its appends, but would wait for ever for the response to a chunk.
+            start_over = msg.SnapshotAnswer(
+                term=self._core.term, round=0, index=message.index, offset=0, done=False
+            )
+            self._core.send_durable(node, start_over)
         return isinstance(message, _FROM_LEADER)

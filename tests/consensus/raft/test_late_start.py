@@ -112,6 +112,22 @@ def test_a_lost_question_is_repeated() -> None:
     assert world.seen("B") == ["first"]
 
 
+def test_a_snapshot_that_was_sent_during_the_question_is_sent_again() -> None:
+    world = World(founding_number=lambda machine, payload: 7, trailing_entries=0)
+    world.elect("A")
+    commit(world, "A", "first", "ABC")
+    empty_again(world, "B")
+    world.drop("B", "C")
+    commit(world, "A", "second", "ABC")
+    world["A"].snapshotter.take_snapshot()
+    world["A"].core.followers["B"].next_index = 2  # as after a rejection before a restart
+    world["A"].core.followers["B"].match_index = world["A"].core.followers["B"].in_flight = 0
+    world.pump(rounds=3)
+    world["B"].late_start.ask()
+    world.pump(rounds=20)
+    assert (world.seen("B"), world["B"].core.counters["installs"]) == (["first", "second"], 1)
+
+
 def test_a_candidate_withdraws_once_a_peer_shows_that_the_cluster_has_run() -> None:
     world = new_world()
     world.isolate("C")
