@@ -13,13 +13,18 @@ from tests.cli.helpers import run
 
 
 @pytest.fixture
-def address(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    """Yield the address of a cluster with access control, and export the admin's credential."""
-    with MemoryCluster() as cluster:
-        monkeypatch.setenv("RAFTCOORD_NODES", cluster.address)
-        begun = run("access", "begin")
-        monkeypatch.setenv("RAFTCOORD_CREDENTIAL", begun.strip())
-        yield cluster.address
+def cluster() -> Iterator[MemoryCluster]:
+    with MemoryCluster() as made:
+        yield made
+
+
+@pytest.fixture
+def address(cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Return the address of a cluster with access control, and export the admin's credential."""
+    monkeypatch.setenv("RAFTCOORD_NODES", cluster.address)
+    begun = run("access", "begin")
+    monkeypatch.setenv("RAFTCOORD_CREDENTIAL", begun.strip())
+    return cluster.address
 
 
 def test_rights_are_given_and_taken(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -46,13 +51,13 @@ def test_credentials_are_listed_with_their_lifetimes(
     assert "leader" in run("status")
 
 
-def test_a_credential_that_outlasts_its_lifetime_is_marked(
-    address: str, monkeypatch: pytest.MonkeyPatch
+def test_a_credential_that_has_expired_by_the_clock_is_marked(
+    cluster: MemoryCluster, address: str
 ) -> None:
     ended, _ = (run("access", "credential", "admin", "--ttl", ttl) for ttl in ("1d", "3d"))
     later = time.time() + 2 * 86_400  # cluster time lags behind, as after a restore
-    monkeypatch.setattr(time, "time", lambda: later)
-    (marked,) = [line for line in run("access", "credentials").splitlines() if "overdue" in line]
+    cluster._server.gateway.unix_time = lambda: later
+    (marked,) = [line for line in run("access", "credentials").splitlines() if "expired" in line]
     assert ended.partition(".")[0] in marked
 
 

@@ -18,7 +18,6 @@ from aiohttp.http_websocket import WebSocketWriter
 
 from raftcoord.client.runtime import clock, jitter
 from raftcoord.server.handling import auth, response
-from raftcoord.server.routes import access
 
 
 @contextmanager
@@ -59,7 +58,6 @@ def deterministic(time: Callable[[], float], seed: int) -> Iterator[None]:
         logging.disable(logging.CRITICAL)
 
         replace(clock, "time", SimpleNamespace(monotonic=time, clock_gettime=lambda _: time()))
-        replace(access, "time", SimpleNamespace(time=time))
         replace(response, "_date", SimpleNamespace(line=date_header))
 
         stack.callback(random.setstate, random.getstate())

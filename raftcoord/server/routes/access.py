@@ -1,6 +1,5 @@
 """/v1/access, /v1/identities and /v1/roles: management of access control."""
 
-import time  # noqa: F401  # chaos.simulation.runtime.determinism replaces this attribute
 from datetime import UTC, datetime
 from functools import partial
 from typing import Annotated, Any

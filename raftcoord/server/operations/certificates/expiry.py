@@ -1,4 +1,4 @@
-"""Expiry dates of credentials, and of all certificates in a PEM file.
+"""Expiry dates of all certificates in a PEM file.
 
 The `ssl` module decodes only a peer's own certificate and trusted CAs, not the rest of a chain, and
 `cryptography` is optional. This module therefore reads the two fields that it needs from the DER
@@ -14,13 +14,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftcoord.machine.machine import Machine
 from raftcoord.server.operations.health_problems import HealthProblem
 
 WARNING: Final = 7 * 86_400
 """Seconds before expiry at which a certificate or credential becomes a problem."""
-WARNING_SHARE: Final = 0.25
-"""Largest part of its lifetime for which a credential is a problem, so that a new one is none."""
 OWN_FILE: Final = "tls.cert_file"
 CALLBACKS_FILE: Final = "SSL_CERT_FILE"
 """OpenSSL's variable that replaces the system's CAs, which verify the receivers of callbacks."""
@@ -56,37 +53,6 @@ class Expiry(NamedTuple):
     def label(self) -> str:
         """Words that let an operator find the certificate."""
         return f'certificate {self.position} ("{self.name}") in {self.file}'
-
-
-class CredentialExpiry(NamedTuple):
-    """The end of one credential.
-
-    Attributes:
-        left: seconds of cluster time until then.
-        id: its public part.
-        is_due: whether it must be replaced now.
-    """
-
-    left: float
-    id: str
-    is_due: bool
-
-
-def credential_expiries(machine: Machine, clock_lag: int) -> Iterator[CredentialExpiry]:
-    """Yield the end of each credential that has a lifetime.
-
-    A credential is also due if the calendar says so. Cluster time stops while the cluster is down,
-    and a restore sets it back, so the credential can last longer than its operator intended.
-
-    Args:
-        clock_lag: see `Gateway.clock_lag`.
-    """
-    access, now, today = machine.access, machine.clock + clock_lag, time.time() * 1000
-    for public, lifetime in access.lifetimes.items():
-        left = max(lifetime.expires - now, 0)
-        by_calendar = (access.created.get(public) or today) + lifetime.ttl - today
-        is_due = min(left, by_calendar) < min(WARNING * 1000, WARNING_SHARE * lifetime.ttl)
-        yield CredentialExpiry(left / 1000, public, is_due)
 
 
 def expiries_in(file: str, path: str | None) -> list[Expiry]:
