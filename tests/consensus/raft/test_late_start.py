@@ -4,6 +4,7 @@ import pytest
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import CANDIDATE, FOLLOWER
+from raftcoord.consensus.transport.peers import peer_node
 from tests.consensus.harness.lockstep import World, acknowledged
 
 
@@ -120,8 +121,9 @@ def test_a_snapshot_that_was_sent_during_the_question_is_sent_again() -> None:
     world.drop("B", "C")
     commit(world, "A", "second", "ABC")
     world["A"].snapshotter.take_snapshot()
-    world["A"].core.followers["B"].next_index = 2  # as after a rejection before a restart
-    world["A"].core.followers["B"].match_index = world["A"].core.followers["B"].in_flight = 0
+    world.pump(rounds=3)
+    world["A"].send_snapshot(peer_node("B"), 0)
+    assert isinstance(world.in_flight("A", "B")[-1], msg.SnapshotChunk)
     world.pump(rounds=3)
     world["B"].late_start.ask()
     world.pump(rounds=20)
