@@ -10,7 +10,7 @@ import pytest
 from raftcoord.machine.successor import LEAP
 from tests.cluster.harness import LocalCluster
 from tests.cluster.helpers import backup
-from tests.cluster.load import Load, ask, listed
+from tests.cluster.load import Load, answered, ask, listed
 
 Made = Callable[[], LocalCluster]
 
@@ -54,10 +54,14 @@ def test_a_backup_under_load_makes_a_new_cluster(another: Made, tmp_path: Path) 
 
     new = another()
     new.up("--restore", str(file))
-    assert listed(new.port, "held-") == {}
+    closed = ask(new.port, "GET", "/v1/locks?prefix=held-&limit=1000")["locks"]
+    assert all(lock["opens_in"] and not lock["holders"] for lock in closed)
     highest = max(load.tokens)
     lock = f"/v1/locks/{next(iter(before))}"
-    token = ask(new.port + 1, "POST", f"{lock}/acquire", {"owner": "me", "ttl": 60})
+    acquire = {"owner": "me", "ttl": 60}
+    assert answered(new.port + 1, "POST", f"{lock}/acquire", acquire).body["type"] == "lock-held"
+    ask(new.port, "DELETE", lock)
+    token = ask(new.port + 1, "POST", f"{lock}/acquire", acquire)
     assert highest + LEAP / 2 < token["token"]
     cache = ask(new.port + 2, "GET", "/v1/rings/cache")
     assert ([member["id"] for member in cache["members"]], cache["version"] > ring["version"]) == (
@@ -80,7 +84,8 @@ def test_a_second_restore_of_a_backup_issues_higher_tokens(another: Made, tmp_pa
     for flags in ((), ("--restore", file), ("--restore", file)):
         cluster = another()
         cluster.up("--nodes", "1", *flags)
-        grant = ask(cluster.port, "POST", "/v1/locks/a/acquire", {"owner": "me", "ttl": 60})
+        lock = f"/v1/locks/{len(tokens)}"
+        grant = ask(cluster.port, "POST", f"{lock}/acquire", {"owner": "me", "ttl": 60})
         tokens.append(grant["token"])
         if not flags:
             backup("save", file, "--nodes", f"127.0.0.1:{cluster.port}")

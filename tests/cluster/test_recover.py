@@ -59,6 +59,8 @@ def test_one_node_is_enough_for_a_new_cluster(cluster: LocalCluster) -> None:
         assert ask(port, "GET", "/v1/locks/a")["holders"] == []
         lost = asyncio.run(request(port, "GET", f"/v1/transactions/{begun['id']}", timeout=60))
         assert (lost.status, lost.body["type"]) == (410, "outcome-lost")
+    assert ask(cluster.port, "GET", "/v1/locks/a")["opens_in"] > 400
+    ask(cluster.port, "DELETE", "/v1/locks/a")
     again = ask(cluster.port, "POST", "/v1/locks/a/acquire", {"owner": "me", "ttl": 600})
     assert again["token"] > token + (1 << 31)
 

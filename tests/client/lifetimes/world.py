@@ -157,6 +157,8 @@ class World(ExitStack):
         lost = self.cluster
         self._stop_listening(lost, self._listener)
         self._found_cluster(2_000_000, lost.do(backup_of) if from_backup else None)
+        if from_backup:
+            self.cluster.advance(TTL)  # the backup's locks and ephemeral keys last one more lease
         self.cluster._clients.add(self.client)
         lost.stop_leading()
         lost.hang_up()

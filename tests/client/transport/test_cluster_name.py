@@ -208,6 +208,7 @@ def test_only_a_used_simple_lock_follows_a_restore(cluster: InspectedCluster) ->
     url = f"http://{cluster.address}"
     used, new = (DistributedLock(url, timeout=0.5, cluster="test") for _ in range(2))
     used.acquire()
+    used.release()  # or the restore would keep the lock closed
     restore(cluster)
     with pytest.raises(NotReady, match="restored"):
         new.acquire()
