@@ -175,7 +175,8 @@ def _confirm(
     )
     if data.cut:
         click.echo(
-            "! The end of that log was damaged: the last acknowledged writes may be missing."
+            "! That log may lack the last acknowledged writes: its end was damaged, it is an"
+            " outdated copy, or the node had not caught up after it began empty."
         )
     last = data.last - data.commit
     doubtful = (
