@@ -326,6 +326,8 @@ def test_a_released_backup_is_restored(
     with closing(LocalCluster(tmp_path / "restored", fake=False)) as new:
         new.up("--nodes", "1", "--restore", str(file))
         assert [one["id"] for one in ask(new, 1, "GET", "/v1/rings/cache").body["members"]] == ["a"]
+        assert ask(new, 1, "GET", "/v1/locks/a").body["opens_in"] > 0
+        ask(new, 1, "DELETE", "/v1/locks/a")
         granted = ask(new, 1, "POST", "/v1/locks/a/acquire", {"owner": "b", "ttl": 60})
         assert granted.body["token"] > token
         if has_keys:

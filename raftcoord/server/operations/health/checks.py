@@ -81,7 +81,7 @@ def problems_of(
 
 
 def warnings_of(machine: Machine) -> list[HealthProblem]:
-    """Return advice that is no problem yet: an upgrade or a restore leaves a healthy cluster."""
+    """Return advice that is no problem yet: an upgrade leaves a healthy cluster."""
     if machine.level < BUDGETED or machine.budget.is_chosen:
         return []
     return [HealthProblem("no-budget")]
