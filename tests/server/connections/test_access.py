@@ -3,31 +3,12 @@
 from collections.abc import Callable
 from typing import Any
 
-import aiohttp
-import msgspec
 import pytest
 
 from raftcoord.commands.access import PutIdentity
-from tests.server.handling.access_helpers import ApiClient, identity, locked_down
+from tests.server.handling.access_helpers import ApiClient, Row, identity, locked_down, streamed
 from tests.server.handling.helpers import apply_at_next_barrier
 from tests.server.harness import Harness, in_loop
-
-Row = list[Any]
-
-
-async def streamed(server: Harness, client: ApiClient, *requests: tuple[Any, ...]) -> list[Row]:
-    """Send the requests on an authenticated stream; return the status and value of each."""
-    url = f"http://127.0.0.1:{server.port}/v1/stream"
-    async with (
-        aiohttp.ClientSession() as http,
-        http.ws_connect(url, headers=client.headers) as socket,
-    ):
-        found = []
-        for number, request in enumerate(requests):
-            await socket.send_bytes(msgspec.msgpack.encode([(number, *request)]))
-            (row,) = msgspec.msgpack.decode((await socket.receive()).data)
-            found.append([row[1], row[3]])
-    return found
 
 
 async def posted(server: Harness, client: ApiClient, *requests: tuple[Any, ...]) -> list[Row]:

@@ -4,6 +4,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+import aiohttp
+import msgspec
+
 from raftcoord.server.handling.auth import Auth
 from raftcoord.server.handling.route import Route
 from tests.server.harness import Harness, Reply, served
@@ -91,3 +94,21 @@ def body_of(route: Route) -> Any:
         return None
     known = route.body.schema.__struct_fields__
     return BODIES.get(route.path, {key: value for key, value in ANY.items() if key in known})
+
+
+Row = list[Any]
+
+
+async def streamed(server: Harness, client: ApiClient, *requests: tuple[Any, ...]) -> list[Row]:
+    """Send the requests on an authenticated stream; return the status and value of each."""
+    url = f"http://127.0.0.1:{server.port}/v1/stream"
+    async with (
+        aiohttp.ClientSession() as http,
+        http.ws_connect(url, headers=client.headers) as socket,
+    ):
+        found = []
+        for number, request in enumerate(requests):
+            await socket.send_bytes(msgspec.msgpack.encode([(number, *request)]))
+            (row,) = msgspec.msgpack.decode((await socket.receive()).data)
+            found.append([row[1], row[3]])
+    return found

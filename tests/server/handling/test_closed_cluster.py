@@ -17,13 +17,14 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.operations.leader.founding import begins_closed
 from raftcoord.server.routes import etcd
 from raftcoord.server.routes.dtm import handlers as dtm
-from tests.server.connections.test_access import HOLD, streamed
 from tests.server.grpc.harness import put, serving, status
-from tests.server.handling.access_helpers import OPEN, QUERIES, ApiClient, body_of, named
+from tests.server.handling.access_helpers import OPEN, QUERIES, ApiClient, body_of, named, streamed
 from tests.server.handling.closed_helpers import OPERATOR, access_warnings, close, expose, found
 from tests.server.handling.helpers import apply_at_next_barrier
 from tests.server.harness import Harness, in_loop, served
 from tests.server.routes.etcd_helpers import Etcd
+
+HOLD = {"owner": "w", "ttl": 30}
 
 
 def found_at_next_barrier(server: Harness, *, closed: bool) -> None:

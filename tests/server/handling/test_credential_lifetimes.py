@@ -9,8 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftcoord.server.handling.auth import Auth
-from tests.server.connections.test_access import streamed
-from tests.server.handling.access_helpers import SECRET, ApiClient, identity, locked_down
+from tests.server.handling.access_helpers import SECRET, ApiClient, identity, locked_down, streamed
 from tests.server.handling.credential_lifetimes_helpers import (
     issue,
     problems,
