@@ -95,6 +95,7 @@ class NodeSettings:
             starts empty and requests membership, and "auto" founds or joins by `rules.founding`.
             All use existing data if there is any.
         is_initial: whether a new cluster includes this node, like the rest of `members`.
+        is_exposed: whether peers on other hosts can connect to this node.
     """
 
     id: str
@@ -108,3 +109,4 @@ class NodeSettings:
     segment_bytes: int = 16 << 20
     core: CoreSettings = field(default_factory=CoreSettings)
     is_initial: bool = True
+    is_exposed: bool = False

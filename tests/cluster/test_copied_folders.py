@@ -33,8 +33,8 @@ def is_held(nodes: OwnNodes, name: str, lock: str) -> bool:
     return nodes.ask(name, f"/v1/locks/{lock}/acquire", {"owner": "rival", "ttl": 600})[0] == 409
 
 
-def refusal(nodes: OwnNodes) -> str:
-    nodes.start("n1")
+def refusal(nodes: OwnNodes, *flags: str) -> str:
+    nodes.start("n1", flags=flags)
     status, output = nodes.running.pop("n1").ended()
     assert status == 65, output
     return output
@@ -56,7 +56,8 @@ def test_a_copy_of_a_crashed_node_starts_only_after_the_named_remedy(nodes: OwnN
     data = nodes.folder / "data-n1"
     move_by_copying(data)
     (mark,) = data.glob("journal/running-*")
-    assert f"journal/{mark.name} and start again" in refusal(nodes)
+    assert "journal/running-* and start again" in refusal(nodes, "--check")
+    assert "journal/running-* and start again" in refusal(nodes)
     mark.unlink()
     nodes.start("n1")
     nodes.ready("n1")
@@ -77,19 +78,24 @@ def test_a_stopped_node_starts_on_a_copy_but_not_on_a_shortened_journal(nodes: O
     assert "was longer when the node stopped" in refusal(nodes)
 
 
-def test_a_copy_of_a_killed_development_node_starts(tmp_path: Path) -> None:
-    port, statuses = free_port(1), list[int]()
-    for owner in ("first", "second"):
-        if statuses:
-            move_by_copying(tmp_path / "data")
-        node = NodeProcess(tmp_path, "--dev", "--data", "data", "--port", str(port), fork_as="n1")
-        try:
-            node.ready(port)
-            statuses.append(request(port, "/v1/locks/a/acquire", {"owner": owner, "ttl": 600})[0])
-        finally:
-            node.process.kill()
-            node.ended()
-    assert statuses == [200, 409]
+def acquire_at_development_node(folder: Path, lock: str, end: signal.Signals) -> int:
+    """Start the node, acquire a lock as a new owner, and end the node. Return the status."""
+    port = free_port(1)
+    node = NodeProcess(folder, "--dev", "--data", "data", "--port", str(port), fork_as="n1")
+    try:
+        node.ready(port)
+        return request(port, f"/v1/locks/{lock}/acquire", {"owner": str(port), "ttl": 600})[0]
+    finally:
+        node.signal(end)
+        node.ended()
+
+
+def test_a_development_node_starts_on_any_copy(tmp_path: Path) -> None:
+    assert acquire_at_development_node(tmp_path, "a", signal.SIGKILL) == 200
+    original = move_by_copying(tmp_path / "data")
+    assert acquire_at_development_node(tmp_path, "a", signal.SIGTERM) == 409
+    shutil.copytree(original, tmp_path / "data", dirs_exist_ok=True)
+    assert acquire_at_development_node(tmp_path, "a", signal.SIGKILL) == 409
 
 
 def problems(nodes: OwnNodes, name: str) -> str:
@@ -116,6 +122,21 @@ def test_an_emptied_member_with_init_waits_for_the_one_that_has_all_writes(nodes
     # The cluster still has its reply to the first request of the lost folder.
     assert acquire(nodes, "n2", "invoices") == 200
     assert is_held(nodes, "n3", "invoices")
+
+
+def test_the_emptied_founder_of_a_grown_cluster_founds_no_second_one(nodes: OwnNodes) -> None:
+    ports = nodes.ports
+    nodes.begin("n1")
+    nodes.ports = ports
+    nodes.configure(["n2", "n3"])
+    nodes.start("n2", "n3", flags=("--join",))
+    nodes.ready(*NAMES)
+    assert nodes.command("cluster", "show", "--voters", "3", "--wait", "60s").exit_code == 0
+    nodes.stop("n1")
+    shutil.rmtree(nodes.folder / "data-n1")
+    nodes.start("n1", flags=("--init", "--peers-host", "0.0.0.0", "--allow-plaintext"))
+    wait_for(lambda: "began-empty" in problems(nodes, "n1"), "the abstention")
+    assert nodes.status("n1")["leader"] != "n1"
 
 
 def test_the_last_release_opens_a_journal_that_began_late_and_abstains(nodes: OwnNodes) -> None:

@@ -12,7 +12,7 @@ from raftcoord.consensus.messages import AnyMessage
 from raftcoord.consensus.raft.core import CONFIGURATION, NO_OP, stamp
 from raftcoord.consensus.rules.membership import Configuration, Member, encode_configuration
 from raftcoord.consensus.settings import NodeSettings
-from raftcoord.consensus.storage import recovery
+from raftcoord.consensus.storage import marks, recovery
 from raftcoord.consensus.storage.folders import make_folder
 from raftcoord.consensus.storage.journal import Journal
 from raftcoord.consensus.storage.opening import create_first_file
@@ -73,10 +73,18 @@ def require_data(settings: NodeSettings, environment: Environment) -> None:
 
 
 def require_own_journal(settings: NodeSettings, environment: Environment) -> None:
-    """Raise ConfigInvalid or UnknownFormat, as `open_journal` would, by a header alone."""
-    path = _journal_path(settings)
-    if (found := recovery.owner(environment.disk, path)) is not None:
-        recovery.require_owner(path, found, settings.cluster, settings.id)
+    """Raise ConfigInvalid or UnknownFormat as `open_journal` would, and DataDamaged for a copy.
+
+    Unless the folder is a copy, this reads only a header, so it works beside the running node.
+    """
+    disk, path = environment.disk, _journal_path(settings)
+    if (owner := recovery.owner(disk, path)) is None:
+        return
+    recovery.require_owner(path, owner, settings.cluster, settings.id)
+    if marks.has_copied_mark(disk, path, owner.incarnation):
+        found = recovery.recover(disk, path, settings.cluster, settings.id)
+        if (error := marks.incompleteness(disk, path, found)) is not None:
+            raise error
 
 
 def _journal_is_gone(settings: NodeSettings) -> DataMissing:

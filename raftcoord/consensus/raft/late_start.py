@@ -12,6 +12,9 @@ others looks the same, so both take these steps:
    a deposed leader to commit (Liskov and Cowling, "Viewstamped Replication Revisited", §4.3).
 3. It catches up with a leader, and votes again, as after a damaged record.
 
+The voters are those that the member was configured with. If too many of them have left the cluster
+since, it waits in step 2 until the operator lets it join, as health advises.
+
 Weaker evidence than a commit could block a new cluster for ever: if the first leader crashes with
 the only copy of its no-op, all other members would abstain.
 """

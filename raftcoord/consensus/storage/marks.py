@@ -3,7 +3,8 @@
 Such a journal is valid in itself, only shorter, and the node cannot mark a copy that it never sees.
 So the node marks the original. While it runs, it keeps a `RunningMark`, whose name has that file's
 own birth time and inode number. Copying cannot preserve a birth time, whereas renames, mounts,
-`chown` and reboots do. An orderly stop adds a `StopMark`, whose name has the end of the journal.
+`chown` and reboots do. An orderly stop replaces it by a `StopMark`, whose name has the end of the
+journal.
 
                     original    copy
     stopped         starts      starts
@@ -11,6 +12,10 @@ own birth time and inode number. Copying cannot preserve a birth time, whereas r
 
 A journal that ends before its `StopMark` is refused in any case. The names carry all data, because
 an empty file needs no disk space and cannot be torn.
+
+A copy that is put back over a crashed node's folder would overwrite the mark in place, which keeps
+its birth time. So the node also replaces a second mark every `RENEWAL` seconds, which such a copy
+has to create again. The first mark stays, because a copy can miss a file that is being replaced.
 
 An image of a whole file system looks like the original. So does any folder from a file system
 without birth times, where only `DataFolders.guard` protects against copies.
@@ -24,6 +29,9 @@ from raftcoord.consensus.storage import segments
 from raftcoord.consensus.storage.recovery import Recovered, damaged
 from raftcoord.consensus.storage.segments import Watermark
 from raftcoord.errors import DataDamaged
+
+RENEWAL: Final = 600.0
+"""Seconds between two renewals. More would often fail an rsync that precedes a planned stop."""
 
 
 class RunningMark(NamedTuple):
@@ -48,30 +56,52 @@ class StopMark(NamedTuple):
 
 _Mark = TypeVar("_Mark", RunningMark, StopMark)
 _PREFIXES: Final = {RunningMark: "running-", StopMark: "stopped-"}
-_DRAFT: Final = f"{_PREFIXES[RunningMark]}draft"
+_DRAFT: Final = "mark.tmp"
 
 
 def mark_running(disk: Disk, folder: str, incarnation: int, boot: int, since: Watermark) -> None:
     """Replace all marks by that of this process. Blocks."""
+    former = _names(disk, folder, RunningMark) + _names(disk, folder, StopMark)
+    _add_running(disk, folder, incarnation, boot, since)
+    _remove(disk, folder, former)  # last, so that a copy made meanwhile has a mark
+
+
+def renew(disk: Disk, folder: str, incarnation: int, boot: int, since: Watermark) -> None:
+    """Replace the second mark of this process, unless nothing was written since. Blocks."""
+    present = sorted(_marks(RunningMark, disk.list(folder), incarnation))
+    if present and since > (present[-1].number, present[-1].end):
+        _add_running(disk, folder, incarnation, boot, since)
+        _remove(disk, folder, [_name(mark) for mark in present[1:]])
+
+
+def mark_stopped(disk: Disk, folder: str, incarnation: int, boot: int, end: Watermark) -> None:
+    """Record that this process acknowledges nothing after `end`. Blocks."""
+    disk.open(f"{folder}/{_name(StopMark(incarnation, boot, *end))}", create=True).close()
+    _remove(disk, folder, _names(disk, folder, RunningMark))
+
+
+def _add_running(disk: Disk, folder: str, incarnation: int, boot: int, since: Watermark) -> None:
     draft = f"{folder}/{_DRAFT}"
     if disk.exists(draft):
         disk.remove(draft)
-    former = [name for name in disk.list(folder) if name.startswith(tuple(_PREFIXES.values()))]
     disk.open(draft, create=True).close()
     if (birth_time := disk.birth_time(draft)) is None:
         disk.remove(draft)
     else:
         mark = RunningMark(incarnation, boot, *since, birth_time, disk.inode(draft).number)
-        disk.rename(draft, _path(folder, mark))
-    for name in former:  # last, so that a copy made meanwhile has a mark
+        disk.rename(draft, f"{folder}/{_name(mark)}")
+
+
+def _remove(disk: Disk, folder: str, names: list[str]) -> None:
+    for name in names:
         disk.remove(f"{folder}/{name}")
     disk.sync_dir(folder)
 
 
-def mark_stopped(disk: Disk, folder: str, incarnation: int, boot: int, end: Watermark) -> None:
-    """Record that this process acknowledges nothing after `end`. Blocks."""
-    disk.open(_path(folder, StopMark(incarnation, boot, *end)), create=True).close()
-    disk.sync_dir(folder)
+def has_copied_mark(disk: Disk, folder: str, incarnation: int) -> bool:
+    """Return whether the folder may be a running node's copy, without reading its journal."""
+    present = _marks(RunningMark, disk.list(folder), incarnation)
+    return any(_is_copy(disk, folder, mark) for mark in present)
 
 
 def incompleteness(disk: Disk, folder: str, found: Recovered) -> DataDamaged | None:
@@ -84,7 +114,8 @@ def incompleteness(disk: Disk, folder: str, found: Recovered) -> DataDamaged | N
         )
         return damaged(last_file, found.end, problem)
     names = disk.list(folder)
-    stops = list(_marks(StopMark, names, found))
+    incarnation = found.header.incarnation
+    stops = list(_marks(StopMark, names, incarnation))
     ends_early = any((found.number, found.end) < (stop.number, stop.end) for stop in stops)
     if ends_early and found.cut != "damaged":  # after a damaged record, the node abstains instead
         problem = (
@@ -96,38 +127,42 @@ def incompleteness(disk: Disk, folder: str, found: Recovered) -> DataDamaged | N
     if any(stop.boot == found.contents.boot for stop in stops):
         return None
     watermarks = list(filter(None, map(segments.watermark_of, names)))
-    for mark in _marks(RunningMark, names, found):
+    for mark in _marks(RunningMark, names, incarnation):
         # A later watermark says how much the node had acknowledged, and this journal reaches it.
         is_vouched_for = any(watermark >= (mark.number, mark.end) for watermark in watermarks)
         if mark.boot == found.contents.boot and not is_vouched_for and _is_copy(disk, folder, mark):
-            path = _path(folder, mark)
             text = (
                 f"{folder} was copied from a node that had not been stopped, so it may lack"
                 " acknowledged writes. Start on the original, or stop the node and copy that again."
                 " Only if the node had crashed before this copy was made, and has not run since,"
-                f" delete the file {path} and start again"
+                f" delete the files {folder}/running-* and start again"
             )
-            return DataDamaged(text, file=path, offset=0)
+            return DataDamaged(text, file=f"{folder}/{_name(mark)}", offset=0)
     return None
 
 
 def _is_copy(disk: Disk, folder: str, mark: RunningMark) -> bool:
-    path = _path(folder, mark)
+    path = f"{folder}/{_name(mark)}"
     if (birth_time := disk.birth_time(path)) is None:
         return disk.inode(path).number != mark.inode
     # Only a later time counts: after a power failure, btrfs of before 2025 can report nonsense.
     return birth_time > mark.birth_time
 
 
-def _path(folder: str, mark: RunningMark | StopMark) -> str:
-    return f"{folder}/{_PREFIXES[type(mark)]}{'-'.join(map(str, mark))}"
+def _name(mark: RunningMark | StopMark) -> str:
+    return f"{_PREFIXES[type(mark)]}{'-'.join(map(str, mark))}"
 
 
-def _marks(kind: type[_Mark], names: list[str], found: Recovered) -> Iterator[_Mark]:
-    """Yield the marks of one kind that belong to the journal's incarnation."""
+def _names(disk: Disk, folder: str, kind: type[RunningMark | StopMark]) -> list[str]:
+    """Return the names of all marks of one kind, whatever their incarnation."""
+    return [name for name in disk.list(folder) if name.startswith(_PREFIXES[kind])]
+
+
+def _marks(kind: type[_Mark], names: list[str], incarnation: int) -> Iterator[_Mark]:
+    """Yield the marks of one kind that belong to an incarnation."""
     for name in names:
         numbers = name.removeprefix(_PREFIXES[kind]).split("-")
         if len(numbers) == len(kind._fields) and all(map(str.isdecimal, numbers)):
             mark = kind._make(map(int, numbers))
-            if mark.incarnation == found.header.incarnation:
+            if mark.incarnation == incarnation:
                 yield mark

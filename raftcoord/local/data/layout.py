@@ -260,12 +260,12 @@ def free_port(count: int) -> int:
 
 
 def accept_copy(data: Path) -> None:
-    """Let a node start on this folder even if it was copied from a node that had not stopped.
+    """Let a node start on this folder even if it is a copy that may lack the last writes.
 
     Only for the nodes of `local` and `--dev`, whose folders get cached or zipped at any time.
     `raftcoord.consensus.storage.marks` writes these files.
     """
-    for mark in data.glob("journal/running-*"):
+    for mark in (*data.glob("journal/running-*"), *data.glob("journal/stopped-*")):
         with suppress(OSError):  # the node reports a folder that it cannot write
             mark.unlink()
 

@@ -124,7 +124,7 @@ export default {
   "problem.cut-off": "{node} 连不上多数投票节点：它无法提交写入，也无法得知其他节点是否有主节点",
   "problem.no-leader": "{node} 不知道主节点是谁，但能连上多数节点：要么正在选举，要么 {node} 已被移出集群",
   "problem.election-waits-for-disk": "{node} 不知道主节点是谁：选举在等待 {member} 的磁盘，其每次刷盘耗时 {sync_ms} ms；请检查存储卷，并启动已停止的投票节点",
-  "problem.began-empty": "{member} 丢失了数据，或首次启动晚于其他节点，因此要等主节点补齐其日志后才会投票：请启动其他投票节点。如果多数节点都丢失了数据，请保留剩余的数据，并按照运维手册“Recover from a lost majority”操作",
+  "problem.began-empty": "{member} 丢失了数据，或首次启动晚于其他节点，因此要等主节点补齐其日志后才会投票：请启动其他投票节点。如果它们已经有主节点，请清空该节点的数据目录，并用 `serve --join` 启动它。如果多数节点都丢失了数据，请保留剩余的数据，并按照运维手册“Recover from a lost majority”操作",
   "problem.last-record-damaged": "{member} 的日志文件中最后一条记录已损坏，且可能已被确认，因此 {member} 要等主节点补齐其日志后才会投票；如果所有投票节点都在运行且互相连通，却选不出主节点，请停止它们，设置新的 cluster.name，并在其中一个节点上运行 `raftcoord recover --force-new-cluster`",
   "problem.catching-up": "{node} 还没有赶上 {leader}",
   "problem.member-disconnected": "{member} 与 {node} 没有连接",

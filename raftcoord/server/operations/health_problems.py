@@ -47,7 +47,8 @@ PROBLEMS: Final = {
     "last-record-damaged": TAIL_CUT,
     "began-empty": (
         "{member} has lost its data, or had its first start after the others, so it votes only"
-        " after a leader has caught it up: start the other voters. If a majority has lost its data,"
+        " after a leader has caught it up: start the other voters. If they already have a leader,"
+        " empty its folder and start it with `serve --join`. If a majority has lost its data,"
         ' keep the remaining data, and follow the runbook "Recover from a lost majority"'
     ),
     "catching-up": "{node} has not caught up with {leader} yet",

@@ -63,7 +63,7 @@ def test_equally_sick_nodes_do_not_pass_the_leadership_around(call):
 
 @pytest.mark.parametrize("sync", [0.15, 0.45, 1.5, 5.0])
 def test_equally_slow_nodes_with_small_files_keep_their_leader(sync):
-    with cluster(segment=2048, snapshot=1024, keep=10) as (world, names):
+    with cluster(seed=2, segment=2048, snapshot=1024, keep=10) as (world, names):
         before, longest_queue = term(world), 0
         slow_disks(world, names, sync)
         for step in range(30):

@@ -50,7 +50,7 @@ def test_a_copy_of_a_running_node_is_refused_until_its_mark_is_deleted(
     with pytest.raises(DataDamaged) as refusal:
         world.open()
     assert world.disk.operations == before
-    assert refusal.value.fields["file"] in refusal.value.detail
+    assert f"{FOLDER}/running-*" in refusal.value.detail
     world.disk.remove(refusal.value.fields["file"])
     assert_opens_whole(world)
 
@@ -85,6 +85,44 @@ def test_an_earlier_stop_does_not_vouch_for_a_later_copy() -> None:
     replace_folder(world, Tree(first.names | second.names, {}))
     with pytest.raises(DataDamaged):
         world.open()
+
+
+def overwrite_folder(world: World, copy: Tree) -> None:
+    """Mirror a copy over the folder. A file that exists in both keeps its birth time."""
+    present = world.disk.take(FOLDER)
+    world.disk.put(copy)
+    for name in marks(world):
+        if (same := present.names.get(f"{FOLDER}/{name}")) is not None:
+            world.disk.put(Tree({f"{FOLDER}/{name}": same}, {}))
+
+
+@pytest.mark.parametrize("is_stopped", [True, False], ids=["stopped", "crashed"])
+def test_a_copy_that_is_mirrored_over_the_original_is_refused(is_stopped: bool) -> None:
+    world = running_world()
+    if not is_stopped:
+        world.run([("add", 1), ("sync",)])
+        world.journal.renew_mark()
+    copy = world.disk.copy(FOLDER)
+    world.run([("add", 1), ("sync",)])
+    world.journal.renew_mark()
+    assert len(marks(world)) == 2
+    if is_stopped:
+        stop(world)
+    world.crash()
+    overwrite_folder(world, copy)
+    with pytest.raises(DataDamaged):
+        world.open()
+
+
+def test_an_idle_or_stopped_node_does_not_renew_its_mark() -> None:
+    world = running_world()
+    before = world.disk.operations
+    world.journal.renew_mark()
+    assert world.disk.operations == before
+    world.run([("add", 1), ("sync",)])
+    world.journal.mark_stopped()()
+    world.journal.renew_mark()
+    assert [name.partition("-")[0] for name in marks(world)] == ["stopped"]
 
 
 def test_the_marks_of_a_run_before_an_older_version_do_not_count() -> None:

@@ -1,0 +1,32 @@
+"""When a running node writes the marks of its journal."""
+
+import asyncio
+
+import pytest
+
+from chaos.simulation.runtime.disk import SimDisk
+from raftcoord.consensus.node import Node
+from raftcoord.consensus.storage import marks
+from tests.consensus.harness.lockstep import Log
+from tests.consensus.node.node_helpers import LoopEnvironment, proposed, settings, until
+
+
+def test_a_node_marks_its_start_its_progress_and_its_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(marks, "RENEWAL", 0.01)
+    disk = SimDisk()
+
+    def kinds() -> list[str]:
+        names = disk.list("data/n1/journal")
+        return [name.partition("-")[0] for name in names if not name.startswith("journal-")]
+
+    async def run() -> None:
+        node = Node(settings("init"), Log(), LoopEnvironment(disk))
+        await node.start()
+        assert kinds() == ["running"]
+        await until(lambda: node.leads)
+        await proposed(node, b"value")
+        await until(lambda: kinds() == ["running", "running"])
+        await node.stop()
+        assert kinds() == ["stopped"]
+
+    asyncio.run(run())
