@@ -55,7 +55,8 @@ def test_a_client_of_the_lost_cluster_loses_its_lock_and_resyncs(
         nodes.ready(*names)
 
         with Client(address) as new:
-            assert new.lock("job", ttl=600).acquire().token == grant.token == 1
+            token = new.lock("job", ttl=600).acquire().token
+            assert token > grant.token if flag == "--auto" else token == grant.token == 1
             new.ring("r").join("z")
             old._core.background.submit(old._core.leases.renew_all()).result()
             assert grant.lost.is_set()

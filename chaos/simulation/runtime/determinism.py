@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import logging
 import random
+from asyncio import events, futures
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from email.utils import formatdate
@@ -75,4 +76,8 @@ def deterministic(time: Callable[[], float], seed: int) -> Iterator[None]:
         replace(response, "_STATUS_LINES", no_phrases)
         # From Python 3.12 on, aiohttp would bypass the loop and start its tasks eagerly.
         replace(web_protocol, "sys", SimpleNamespace(version_info=(3, 11)))
+        # From Python 3.13 on, `wrap_future` would skip an iteration of the loop, because here the
+        # client's background thread is the same loop.
+        other_thread = vars(events) | {"_get_running_loop": lambda: None}
+        replace(futures, "events", SimpleNamespace(**other_thread))
         yield
