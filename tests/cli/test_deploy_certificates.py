@@ -144,6 +144,40 @@ def test_an_intermediate_ca_needs_its_root():
     connect_as_python_3_13()
 
 
+def connect_as(client):
+    """Shake hands with n1 as a client. Raises SSLError if n1 rejects its certificate."""
+    context = ssl.create_default_context(cafile="orders/ca.pem")
+    context.load_cert_chain(f"{client}.pem", f"{client}.key")
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    caller = context.wrap_bio(back, there, server_hostname=HOSTS[0])
+    node = Certificates(tls("n1"), "n1").http_context().wrap_bio(there, back, server_side=True)
+    for side in (caller, node, caller):
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    node.do_handshake()
+
+
+def test_an_intermediate_ca_admits_its_own_clients_but_not_those_of_its_root():
+    root = write_ca()
+    run("certs", "init", ".", "--client", "admin")
+    intermediate, _ = write_ca(parent=root)
+    Path("ca.pem").write_bytes(intermediate.public_bytes(PEM) + root[0].public_bytes(PEM))
+    run(*INIT, "--keys", ".")
+    run("certs", "init", "orders", "--client", "worker-1")
+    Path("orders/hosts/n1/etc/clients.pem").write_bytes(intermediate.public_bytes(PEM))
+    edit("n1", "[tls]", '[tls]\nclients_ca_file = "clients.pem"')
+    connect_as("orders/worker-1")
+    with pytest.raises(ssl.SSLCertVerificationError):
+        connect_as("admin")
+
+
+def test_the_successor_of_a_cluster_renews_its_clients():
+    run(*INIT)
+    run("certs", "init", "orders", "--client", "worker-1")
+    run("deploy", "rename", "orders", "orders-2")
+    assert "worker-1.pem" in run("deploy", "renew", "orders-2")
+
+
 def test_an_unusable_ca_is_refused_with_the_reason():
     write_ca(days=-1)
     assert "it expired on" in run(*INIT, "--keys", ".", code=78)

@@ -53,8 +53,14 @@ def test_only_the_probe_with_reached_waits_for_other_followers(nodes: OwnNodes) 
 
     # n2 may have won the first election, and n3 could never reach it.
     wait_for(has_moved_to_n1, "n1 to be the leader")
-    nodes.start("n3", flags=("--init",))
+    nodes.start("n3", flags=("--join",))  # with --init, it would need n2's term too
     nodes.ready(*NAMES)
+
+    def n3_votes() -> bool:
+        members = nodes.ask("n2", "/v1/cluster")[1]["members"]
+        return any(member["id"] == "n3" and member["voter"] for member in members)
+
+    wait_for(n3_votes, "n3's promotion")
 
     def probe() -> tuple[int, str | None]:
         status, body = nodes.ask("n2", "/readyz?reached=true")

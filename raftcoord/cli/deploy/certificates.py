@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from raftcoord.cli.certs import LOCAL_HOSTS
 from raftcoord.cli.deploy import texts
 from raftcoord.cli.deploy.addresses import refusal, require_no_other_id
-from raftcoord.cli.deploy.folder import Files, replacing, within
+from raftcoord.cli.deploy.folder import Files, key_pairs, replacing, within
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.addresses import host_of, normalize
 from raftcoord.server.config.config import Config
@@ -39,7 +39,8 @@ def require_nodes_accept(files: TlsConfig, node: str, ca: Path) -> None:
         reason = error.detail.rpartition("): ")[2]
         text = (
             f"nodes that trust {ca} would reject the new certificate of {node}: {reason}. That"
-            " file needs the CA of ca.key, and each CA above it. Nothing was written"
+            " file needs the CA of ca.key, and each CA above it. Their constraints must allow"
+            f" servers and clients, and the names {node} and localhost. Nothing was written"
         )
         raise ConfigInvalid(text, field="folder") from error
 
@@ -114,9 +115,8 @@ def _client_files(
     """Yield new files for each pair that `certs init --client` has put into the folder."""
     from raftcoord.cli.authority import client_identity
 
-    for file in sorted(filter(Path.is_file, folder.glob("*.pem"))):
-        key_file = file.with_suffix(".key")
-        if key_file.exists() and (identity := client_identity(file.read_bytes())) is not None:
+    for file in key_pairs(folder):
+        if (identity := client_identity(file.read_bytes())) is not None:
             certificate, key = authority.issue_client(identity, *validity)
             yield file.name, certificate
-            yield key_file.name, key
+            yield file.with_suffix(".key").name, key

@@ -55,6 +55,12 @@ def read_files(folder: Path) -> Files:
     return {file.name: file.read_bytes() for file in sorted(folder.iterdir()) if file.is_file()}
 
 
+def key_pairs(folder: Path) -> list[Path]:
+    """Return the certificates in a folder that have their key beside them."""
+    certificates = sorted(filter(Path.is_file, folder.glob("*.pem")))
+    return [file for file in certificates if file.with_suffix(".key").exists()]
+
+
 def within(prefix: str, files: Mapping[str, bytes]) -> Files:
     """Return the files as those of a subfolder."""
     return {f"{prefix}/{name}": content for name, content in files.items()}

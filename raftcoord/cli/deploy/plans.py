@@ -11,7 +11,7 @@ from raftcoord import inputs
 from raftcoord.cli.certs import LOCAL_HOSTS, validity
 from raftcoord.cli.credential_files import is_operator_credential
 from raftcoord.cli.deploy import texts
-from raftcoord.cli.deploy.folder import Files, read_files, within
+from raftcoord.cli.deploy.folder import Files, key_pairs, read_files, within
 from raftcoord.network import split_address
 
 if TYPE_CHECKING:
@@ -63,7 +63,9 @@ class Cluster:
 
     def successor_files(self, former: Path, secret: bytes) -> Files:
         """Return the keys and the hosts' folders of the cluster in `former`, for this one."""
-        kept = ("ca.pem", "ca.key", "admin.credential")
+        kept = {"ca.pem", "ca.key", "admin.credential"}
+        for file in key_pairs(former):  # `deploy renew` looks for the clients here
+            kept |= {file.name, file.with_suffix(".key").name}
         files = {name: data for name, data in read_files(former).items() if name in kept}
         for node in self.members:
             others = read_files(former / "hosts" / node / "etc")

@@ -190,6 +190,8 @@ def load_contexts(files: TlsConfig) -> TlsContexts:
     http.set_alpn_protocols(["http/1.1", "h2"])
     if files.clients is not None:
         http.verify_mode = ssl.CERT_OPTIONAL  # clients may use a credential instead
+        # The file can thus name an intermediate CA without its root, which has signed others too.
+        http.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         _trust(http, "clients_ca", files.clients)
     members = (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER)
     client_context, server_context = (_context(side, files) for side in members)
