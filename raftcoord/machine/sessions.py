@@ -17,7 +17,7 @@ other tables. Its order is arbitrary, so resources are sorted before they are en
 
 from collections.abc import Callable, Iterator
 from operator import attrgetter
-from typing import Any
+from typing import Any, Self
 
 from msgspec.structs import replace
 
@@ -32,6 +32,7 @@ from raftcoord.commands import (
     SessionClosed,
     SessionOpened,
 )
+from raftcoord.commands.access import OPERATOR
 from raftcoord.commands.refusals import refuse
 from raftcoord.commands.versions import REVOKED
 from raftcoord.errors import LimitReached, Malformed, SessionGone, UnknownSession
@@ -91,7 +92,7 @@ class Sessions(Resource):
             "sessions",
             int,
             Session,
-            survives_restore=False,
+            survives_restore=True,
             ordered=True,
             cost=Cost("sessions", 520, lambda _, it: it.identity, attrgetter("meta")),
         )
@@ -105,7 +106,8 @@ class Sessions(Resource):
         )
         self.holdings: dict[int, dict[Holding, bool]] = store.large_index()
         self._ends: dict[str, Callable[[list[tuple[Any, ...]]], Incremental[None]]] = {}
-        deadlines.on("session", self.expire, survives_restore=False)
+        self._stand_ins: set[int] = set()
+        deadlines.on("session", self.expire, survives_restore=True)
 
     def gauges(self) -> Iterator[Gauge]:
         """See `Resource`."""
@@ -236,11 +238,14 @@ class Sessions(Resource):
         number = store.next("session")
         expires = store.time + command.ttl
         session = Session(number, command.ttl, expires, command.meta, envelope.identity)
-        store.put(self.table, number, session)
-        store.set(self.holdings, number, {})
-        self._deadlines.arm(("session", number), session.expires)
+        self._add(session)
         store.emit("session.opened", str(number), SessionEvent("opened"))
         return SessionOpened(number, command.ttl)
+
+    def _add(self, session: Session) -> None:
+        self._store.put(self.table, session.id, session)
+        self._store.set(self.holdings, session.id, {})
+        self._deadlines.arm(("session", session.id), session.expires)
 
     @handles(KeepAlive)
     def keep_alive(self, command: KeepAlive, envelope: Envelope) -> KeptAlive:
@@ -282,6 +287,26 @@ class Sessions(Resource):
         for kind in dict.fromkeys((*END_FIRST, *self._ends)):
             if kind in ending:
                 yield from self._ends[kind](sorted(ending[kind]))
+
+    # Restores.
+
+    def open_stand_in(self, ttl: int, leap: int) -> int:
+        """Open a session of `ttl` ms that `inherit` keeps, and return its id.
+
+        The id is `leap` higher than the backup's, because the original cluster may have issued the
+        next ones. The session is the operator's, because any caller may renew or end a session
+        without an identity.
+        """
+        number = self._store.next("session") + leap
+        self._add(Session(number, ttl, self._store.clock + ttl, None, OPERATOR))
+        self._stand_ins.add(number)
+        return number
+
+    def inherit(self, ancestor: str, leap: int, certain: Self) -> None:
+        """Drop all sessions of the backup. The other resources have dropped their holdings."""
+        for number in sorted(self.table.rows.keys() - self._stand_ins):
+            self._store.delete(self.table, number)
+            self._deadlines.disarm(("session", number))
 
     def rebuild(self) -> None:
         """List the sessions in `holdings`. The resources that were added later fill it."""

@@ -20,6 +20,7 @@ def former_profile(profile: Profile) -> Profile:
     """Return the profile of the cluster whose backup a run restores.
 
     Rings with partitions are inherited: the restore deals out those of the members with a session.
+    A ring with handoff then waits for one lease.
     """
     workloads = (PARTITIONS,) if PARTITIONS in profile.workloads else FORMER.workloads
     return replace(FORMER, old=profile.old, workloads=workloads)

@@ -6,6 +6,7 @@
 - `ranges`: lists of owned and moved ranges.
 - `ownership`: the ranges that members gain and lose between two moments.
 - `handoff`, `segments`: exclusive ownership of keys while members change.
+- `restored`: the same across a restore.
 
 To add a field of a member:
 

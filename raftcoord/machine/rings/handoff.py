@@ -106,6 +106,7 @@ class Handoff:
         filled: ring → bitmap of the non-empty buckets.
         known: ring → member → session → incarnation. Includes departed members until they
             acknowledge.
+        on_session_end: receives the ring and the session when an incarnation ends with its session.
     """
 
     def __init__(self, store: Store, sessions: Sessions, payer: Callable[[str], str]) -> None:
@@ -127,12 +128,13 @@ class Handoff:
             "incarnations",
             tuple[str, int],
             Incarnation,
-            survives_restore=False,
+            survives_restore=True,
             cost=cost(300),
         )
         self.former_tokens = FormerTokens(store, payer)
         self.filled: dict[str, int] = {}
         self.known: dict[str, dict[str, dict[int, int | None]]] = {}
+        self.on_session_end: Callable[[str, int], None] = lambda name, session: None
 
     # Reads.
 
@@ -189,6 +191,17 @@ class Handoff:
         whole = Segment(b"\xff" * width, NO_OWNER, version, NO_OWNER, 0)
         self._store.put(self.parts, (name, BUCKETS - 1), (whole,))
 
+    def wait_for(self, name: str, member: str, session: int, version: int) -> None:
+        """Let all keys of a ring that has just begun wait for a member that left in `version`."""
+        born = version
+        self._add_incarnation(name, member, session, born)
+        known = Incarnation(member, session, lost=version, released=version - 1)
+        self._store.put(self.incarnations, (name, born), known)
+        self._sessions.add_holding(session, ("former", name, born))
+        (whole,) = self.parts.rows[name, BUCKETS - 1]
+        whole = replace(whole, former=born, lost=version)
+        self._store.put(self.parts, (name, BUCKETS - 1), (whole,))
+
     def end(self, name: str) -> None:
         """Disable handoff for an empty ring without outstanding acknowledgements."""
         for number in range(BUCKETS):
@@ -221,6 +234,8 @@ class Handoff:
             yield from self._keep_tokens(name, change.version, moves, dead)
         yield from self._reassign(name, change.version, moves, dead)
         if left and was is not None and was.session is not None:
+            if change.dead:
+                self.on_session_end(name, was.session)
             if change.dead or not self.incarnations.rows[name, left].waited_for:
                 self._forget(name, left)
             else:
@@ -279,9 +294,10 @@ class Handoff:
 
     def former_ended(self, name: str, born: int) -> bool:
         """Drop a departed member when its session ends. Return whether it blocked a handoff."""
-        waited_for = self.incarnations.rows[name, born].waited_for
+        known = self.incarnations.rows[name, born]
+        self.on_session_end(name, known.session)
         self._forget(name, born)
-        return waited_for
+        return known.waited_for
 
     def _reassign(
         self, name: str, version: int, moves: Iterable[tuple[int, int, int]], dead: int

@@ -24,6 +24,7 @@ from raftcoord.commands import (
     RingDeleted,
 )
 from raftcoord.commands.refusals import refuse
+from raftcoord.commands.versions import CLOSED_RINGS
 from raftcoord.errors import (
     LimitReached,
     Malformed,
@@ -48,6 +49,7 @@ from raftcoord.machine.rings.records import (
     Ring,
     Settings,
 )
+from raftcoord.machine.rings.restored import RestoredRings
 from raftcoord.machine.rings.settings import member_points, parse_settings, resets_handoff
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Store
@@ -69,6 +71,7 @@ class Rings(RingReads, Resource):
 
     def __init__(self, store: Store, sessions: Sessions) -> None:
         super().__init__(store, sessions)
+        self.restored = RestoredRings(store, sessions, self.handoff)
         sessions.on_end("member", self.session_ended)
         sessions.on_end("former", self.former_ended)
 
@@ -304,7 +307,7 @@ class Rings(RingReads, Resource):
 
         A restore ends all sessions, and clients may have seen versions that the backup lacks.
         """
-        store = self._store
+        self.restored.drop_incarnations()
         for name, ring in list(self.table.rows.items()):
             settings, version, points = ring.settings, ring.version + leap, 0
             for member_id, member in self._present(name):
@@ -320,15 +323,19 @@ class Rings(RingReads, Resource):
                 dealing = self.layouts.deal(name, partitions, before=old_members, members=staying)
                 self.layouts.replace(name, finish(dealing))
             self._restart(name, Ring(settings, version, version, points))
-        for incarnation in list(self.handoff.incarnations.rows):
-            store.delete(self.handoff.incarnations, incarnation)
-            self.handoff.former_tokens.forget(*incarnation)
+            if settings.handoff:
+                self.restored.close(name, version, leap)
 
     def raise_versions(self, lowest: int) -> Incremental[None]:
         """See `Resource`."""
         for name, ring in list(self.table.rows.items()):
             if ring.version < lowest:
-                self._restart(name, Ring(ring.settings, lowest, lowest, ring.points))
+                raised = Ring(ring.settings, lowest, lowest, ring.points)
+                if self._store.level >= CLOSED_RINGS:
+                    # The segments may wait for a stand-in. They have no owner, and so no token.
+                    self._store.put(self.table, name, raised)
+                else:
+                    self._restart(name, raised)
             yield
 
     # Helpers.

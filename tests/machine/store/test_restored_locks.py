@@ -6,57 +6,17 @@ import pytest
 
 from raftcoord import commands as c
 from raftcoord.errors import LockHeld
-from raftcoord.machine import Machine
-from raftcoord.machine.successor import Successor
-from tests.machine.helpers import Driver, check_indexes
-from tests.machine.store.helpers import successor_of
-
-SESSION_TTL = 20_000
+from tests.machine.helpers import check_indexes
+from tests.machine.store.helpers import SESSION_TTL, Cluster
 
 
-class Cluster(Driver):
-    """A cluster with one session, whose identity is `holder`."""
-
-    def __init__(self, level: int = c.LEVELS.highest) -> None:
-        super().__init__()
-        self.do(c.RaiseLevel(level))
-        self.session = self.do(c.OpenSession(SESSION_TTL), "holder").id
-        self._certain = Successor()
-
-    def do(self, command: Any, identity: str = "") -> Any:
-        seq, version = self.machine.applied + 1, c.LEVELS.version(command, self.machine.level)
-        reply = self.apply(
-            c.encode(c.Envelope("n1", 1, seq, seq, identity, command, version))
-        ).reply
-        assert not self.machine.alarms
-        return reply
+class LockCluster(Cluster):
+    """A cluster with the lock `a`."""
 
     def acquire(self, owner: str = "first", **options: Any) -> Any:
         if options.pop("session", False):
             options["session"] = self.session
         return self.do(c.AcquireLock("a", owner, **options), "holder")
-
-    def wait(self, milliseconds: int) -> None:
-        self.time += milliseconds
-        self.tick()
-
-    def restore(self) -> None:
-        self._continue_from(successor_of(self.machine))
-
-    def stop_committing(self) -> None:
-        self._certain.restore(self.machine.pack())
-        self.machine = self._certain.for_uncommitted()
-
-    def recover(self) -> None:
-        assert isinstance(self.machine, Successor)
-        made = Machine()
-        made.restore(self.machine.found_cluster("former", self._certain))
-        self._continue_from(made)
-
-    def _continue_from(self, machine: Machine) -> None:
-        self.machine, self.time = machine, machine.clock
-        self.do(c.FoundCluster(1))
-        check_indexes(machine)
 
     def expect_closed(self, milliseconds: int, **options: Any) -> None:
         """Check that the lock has no holder, and can be acquired after exactly this time."""
@@ -89,7 +49,7 @@ class Cluster(Driver):
 def test_held_lock_stays_closed_for_a_whole_lease(
     level: int, options: dict[str, Any], closed_for: int
 ) -> None:
-    cluster = Cluster(level)
+    cluster = LockCluster(level)
     cluster.acquire(**options)
     cluster.acquire("waiter", ttl=1_000, wait=60_000, limit=options.get("limit"))
     cluster.wait(5_000)
@@ -100,7 +60,7 @@ def test_held_lock_stays_closed_for_a_whole_lease(
 
 
 def test_lock_of_the_simple_protocol_stays_closed() -> None:
-    cluster = Cluster()
+    cluster = LockCluster()
     cluster.do(c.SimpleLock(key="a", value="secret", expire=9_000))
     cluster.restore()
     cluster.expect_closed(9_000)
@@ -108,14 +68,14 @@ def test_lock_of_the_simple_protocol_stays_closed() -> None:
 
 def test_free_permits_and_shared_locks_stay_available() -> None:
     for options in ({"limit": 2}, {"mode": "shared"}):
-        cluster = Cluster()
+        cluster = LockCluster()
         cluster.acquire(ttl=9_000, **options)
         cluster.restore()
         assert isinstance(cluster.acquire("second", ttl=1, **options), c.Granted)
 
 
 def test_closed_lock_keeps_its_time_in_a_further_restore() -> None:
-    cluster = Cluster()
+    cluster = LockCluster()
     cluster.acquire(ttl=9_000)
     cluster.restore()
     cluster.wait(2_000)
@@ -124,7 +84,7 @@ def test_closed_lock_keeps_its_time_in_a_further_restore() -> None:
 
 
 def test_forced_release_passes_a_closed_lock_to_its_waiter() -> None:
-    cluster = Cluster()
+    cluster = LockCluster()
     token = cluster.acquire(session=True, delay=500).token
     cluster.restore()
     assert isinstance(cluster.acquire("second", ttl=1_000, wait=1_000), c.Queued)
@@ -133,7 +93,7 @@ def test_forced_release_passes_a_closed_lock_to_its_waiter() -> None:
 
 
 def test_election_has_no_leader_for_a_whole_lease() -> None:
-    cluster, name = Cluster(), c.locks.ELECTION_PREFIX + "a"
+    cluster, name = LockCluster(), c.locks.ELECTION_PREFIX + "a"
     cluster.do(c.AcquireLock(name, "first", session=cluster.session))
     cluster.restore()
     cluster.do(c.AcquireLock(name, "second", ttl=9_000, wait=60_000))
@@ -147,7 +107,7 @@ def test_election_has_no_leader_for_a_whole_lease() -> None:
 
 @pytest.mark.parametrize("has_expired", [False, True], ids=["held", "expired but uncommitted"])
 def test_identity_of_the_session_pays_for_its_closed_lock(has_expired: bool) -> None:
-    cluster = Cluster()
+    cluster = LockCluster()
     cluster.acquire(session=True)
     cluster.stop_committing()
     cluster.wait(SESSION_TTL * has_expired)
@@ -161,7 +121,7 @@ def test_identity_of_the_session_pays_for_its_closed_lock(has_expired: bool) -> 
 @pytest.mark.parametrize("has_expired", [False, True], ids=["held", "expired but uncommitted"])
 def test_key_of_a_session_stays_for_a_whole_lease(has_expired: bool) -> None:
     """The locks of etcd's clients are such keys."""
-    cluster = Cluster()
+    cluster = LockCluster()
     cluster.do(c.CommitKeys((c.PutKey(b"/locks/a", b"", False, session=cluster.session),)))
     cluster.wait(5_000)
     cluster.stop_committing()
@@ -182,7 +142,7 @@ def test_key_of_a_session_stays_for_a_whole_lease(has_expired: bool) -> None:
 def test_uncommitted_expiry_does_not_open_a_lock(
     is_granted_before: bool, options: dict[str, Any], closed_for: int
 ) -> None:
-    cluster = Cluster()
+    cluster = LockCluster()
     if is_granted_before:
         cluster.acquire(ttl=9_000, **options)
     cluster.stop_committing()
@@ -198,7 +158,7 @@ def test_uncommitted_expiry_does_not_open_a_lock(
 def test_uncommitted_handover_closes_a_lock_for_the_longer_lease(
     ttl: int, options: dict[str, Any]
 ) -> None:
-    cluster = Cluster()
+    cluster = LockCluster()
     cluster.acquire(ttl=9_000)
     cluster.stop_committing()
     cluster.do(c.ForceRelease("a"))
@@ -209,7 +169,7 @@ def test_uncommitted_handover_closes_a_lock_for_the_longer_lease(
 
 
 def test_uncommitted_renewal_does_not_shorten_the_lease() -> None:
-    cluster = Cluster()
+    cluster = LockCluster()
     token = cluster.acquire(ttl=9_000).token
     cluster.stop_committing()
     assert isinstance(
@@ -220,7 +180,7 @@ def test_uncommitted_renewal_does_not_shorten_the_lease() -> None:
 
 
 def test_uncommitted_release_opens_a_lock() -> None:
-    cluster = Cluster()
+    cluster = LockCluster()
     token = cluster.acquire(ttl=9_000).token
     cluster.stop_committing()
     cluster.do(c.ReleaseLock("a", "first", token), "holder")

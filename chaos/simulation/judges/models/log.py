@@ -87,7 +87,7 @@ class Models:
         return model
 
     def start_from(self, machine: Machine) -> None:
-        """Adopt a restored cluster's state: its clock, counters, rings, budget and closed locks."""
+        """Adopt a restored cluster's state: clock, counters, rings, budget, sessions and locks."""
         self._revision, self.deadlines.clock = machine.revision, machine.clock
         for model in self.all:
             model.start_from(machine)

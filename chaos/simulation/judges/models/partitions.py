@@ -104,10 +104,15 @@ class Key:
 
 @dataclass
 class Ring:
-    """The last version of a ring, and its keys if it uses handoff."""
+    """The last version of a ring, and its keys if it uses handoff.
+
+    Args:
+        stand_in: the session that represents the members from before a restore, until it ends.
+    """
 
     dealing: Dealing
     keys: dict[str, Key] = field(default_factory=dict)
+    stand_in: int | None = None
 
 
 class PartitionModel(Model):
@@ -124,6 +129,10 @@ class PartitionModel(Model):
     def start_from(self, machine: Machine) -> None:
         for name, ring in machine.rings.table.items():
             self._read_version(machine, name, ring.version)
+        # The former cluster's members may serve any key until their stand-in's session ends.
+        for (name, _), known in machine.rings.handoff.incarnations.items():
+            if name in self._rings:
+                self._rings[name].stand_in = known.session
 
     def read(self, entry: Entry) -> None:
         for event in entry.events:
@@ -173,7 +182,7 @@ class PartitionModel(Model):
             return
         for rule, text in broken_rules(dealing, before.dealing if before else None):
             raise Violation(PARTITIONS, f"{rule}: in version {version} of ring {name}, {text}")
-        ring = self._rings[name] = Ring(dealing)
+        ring = self._rings[name] = Ring(dealing, stand_in=before.stand_in if before else None)
         if not machine.rings.table.rows[name].settings.handoff:
             return
         partitions = dealing.partitions
@@ -189,6 +198,9 @@ class PartitionModel(Model):
 
     def _end_sessions(self, ended: set[int]) -> None:
         for name, ring in self._rings.items():
+            if ring.stand_in in ended:
+                ring.stand_in = None
+                self._unchecked.add(name)
             for key in ring.keys.values():
                 if key.server is not None and key.server.session in ended:
                     key.is_served = False
@@ -212,6 +224,9 @@ class PartitionModel(Model):
             if segment.owner != NO_OWNER and segment.former == NO_OWNER:
                 known = handoff.incarnations.rows[name, segment.owner]
                 server = Owner(known.member, known.session)
+                if self._rings[name].stand_in is not None:
+                    text = f"{key} of ring {name} is settled for {server}"
+                    raise Violation(ONE_HOLDER, f"{text} within a lease of the restore")
                 state.settle(f"{key} of ring {name}", server, segment.since)
 
 

@@ -8,6 +8,7 @@ from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.violation import Violation
 from raftcoord.commands import CloseSession, KeepAlive, KeptAlive, OpenSession, SessionOpened
 from raftcoord.errors import SessionGone, UnknownSession
+from raftcoord.machine.machine import Machine
 
 
 class SessionModel(Model):
@@ -24,6 +25,12 @@ class SessionModel(Model):
         self.just_ended: set[int] = set()
         self._ttl: dict[int, int] = {}
         self._newest = 0
+
+    def start_from(self, machine: Machine) -> None:
+        for number, session in machine.sessions.table.items():  # the stand-ins of handoff rings
+            self._newest, self._ttl[number] = max(number, self._newest), session.ttl
+            self.expires[number] = machine.clock + session.ttl
+            self._deadlines.set(f"session {number}", self.expires[number])
 
     def is_gone(self, number: int | None) -> bool:
         """Return whether the session has ended or expired. None stands for no session."""
