@@ -27,6 +27,7 @@ from raftcoord.server.operations.audit.file import STREAMS
 from raftcoord.server.operations.certificates.loading import (
     Certificates,
     NotValidNow,
+    admits_sibling_authorities,
     is_valid_for,
     strict_rejection,
 )
@@ -57,8 +58,12 @@ class Findings:
     warnings: list[str] = field(default_factory=list)
 
 
-def check(config: Config, start: Start) -> Findings:
-    """Check a valid configuration against this host, as the user of this process."""
+def check(config: Config, start: Start, *, accepts_copies: bool = False) -> Findings:
+    """Check a valid configuration against this host, as the user of this process.
+
+    Args:
+        accepts_copies: whether the node starts on any copy of its folder, as with `--dev`.
+    """
     settings, findings = node_settings(config, start), Findings()
     checks: list[Callable[[], Iterator[str] | None]] = [
         binding.require_usable,
@@ -67,7 +72,7 @@ def check(config: Config, start: Start) -> Findings:
         lambda: _check_certificate(config),
         lambda: _check_packages(config),
         lambda: _check_audit_file(config),
-        lambda: _check_data(settings),
+        lambda: _check_data(settings, accepts_copies=accepts_copies),
         lambda: _check_unit(config),
         lambda: _check_addresses(config),
     ]
@@ -127,6 +132,11 @@ def _check_certificate(config: Config) -> Iterator[str]:
             f"clients on Python 3.13 or newer reject {config.tls.cert} or its CA ({reason}):"
             ' see "Use your own CA" in the manual'
         )
+    if admits_sibling_authorities(config.tls):
+        yield (
+            f"{config.tls.clients} has an intermediate CA and its root, so every CA below that root"
+            " can issue a client's certificate: remove the root, unless you intend that"
+        )
     own, _ = split_address(config.members[config.id][1])
     for host in dict.fromkeys((own, *config.http.hosts)):
         if not is_valid_for(config.tls, normalize(host)):
@@ -160,7 +170,7 @@ def _check_audit_file(config: Config) -> None:
         raise ConfigInvalid(text, field="audit.file") from error
 
 
-def _check_data(settings: NodeSettings) -> None:
+def _check_data(settings: NodeSettings, *, accepts_copies: bool) -> None:
     environment, data = RealEnvironment(), Path(settings.data).absolute()
     nearest = next(folder for folder in (data, *data.parents) if folder.exists())
     if nearest == data:
@@ -169,6 +179,8 @@ def _check_data(settings: NodeSettings) -> None:
     if startup.has_journal(settings, environment):
         with suppress(FileNotFoundError):  # the running node has deleted an old file
             startup.require_own_journal(settings, environment)
+            if not accepts_copies:
+                startup.require_no_copy(settings, environment)
         return
     if settings.start == "init":
         startup.require_initial(settings)

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftcoord.local.data.layout import free_port
+from raftcoord.server import preflight
 from raftcoord.server.config.config import load
 from raftcoord.server.operations.certificates.loading import Certificates, is_valid_for
 from tests.cli.backups.files import write_backup
@@ -157,6 +158,11 @@ def connect_as(client):
     node.do_handshake()
 
 
+def warnings_of_n1():
+    findings = preflight.check(load("orders/hosts/n1/etc/node.toml", {}), "auto")
+    return [text for text in findings.warnings if " CA " in text]
+
+
 def test_an_intermediate_ca_admits_its_own_clients_but_not_those_of_its_root():
     root = write_ca()
     run("certs", "init", ".", "--client", "admin")
@@ -169,6 +175,10 @@ def test_an_intermediate_ca_admits_its_own_clients_but_not_those_of_its_root():
     connect_as("orders/worker-1")
     with pytest.raises(ssl.SSLCertVerificationError):
         connect_as("admin")
+    assert warnings_of_n1() == []
+    edit("n1", '"clients.pem"', '"ca.pem"')
+    (warning,) = warnings_of_n1()
+    assert "every CA below that root" in warning
 
 
 def test_the_successor_of_a_cluster_renews_its_clients():

@@ -55,10 +55,10 @@ def test_a_copy_of_a_crashed_node_starts_only_after_the_named_remedy(nodes: OwnN
     nodes.stop("n1")
     data = nodes.folder / "data-n1"
     move_by_copying(data)
-    (mark,) = data.glob("journal/running-*")
     assert "journal/running-* and start again" in refusal(nodes, "--check")
     assert "journal/running-* and start again" in refusal(nodes)
-    mark.unlink()
+    for mark in data.glob("journal/running-*"):
+        mark.unlink()
     nodes.start("n1")
     nodes.ready("n1")
     assert is_held(nodes, "n1", "payroll")
@@ -75,7 +75,7 @@ def test_a_stopped_node_starts_on_a_copy_but_not_on_a_shortened_journal(nodes: O
     nodes.stop("n1", how=signal.SIGTERM)
     for file in original.glob("journal/*.log"):
         shutil.copyfile(file, data / "journal" / file.name)
-    assert "was longer when the node stopped" in refusal(nodes)
+    assert "but was once longer" in refusal(nodes)
 
 
 def acquire_at_development_node(folder: Path, lock: str, end: signal.Signals) -> int:
@@ -93,6 +93,8 @@ def acquire_at_development_node(folder: Path, lock: str, end: signal.Signals) ->
 def test_a_development_node_starts_on_any_copy(tmp_path: Path) -> None:
     assert acquire_at_development_node(tmp_path, "a", signal.SIGKILL) == 200
     original = move_by_copying(tmp_path / "data")
+    check = NodeProcess(tmp_path, "--dev", "--data", "data", "--port", str(free_port(1)), "--check")
+    assert check.ended()[0] == 0
     assert acquire_at_development_node(tmp_path, "a", signal.SIGTERM) == 409
     shutil.copytree(original, tmp_path / "data", dirs_exist_ok=True)
     assert acquire_at_development_node(tmp_path, "a", signal.SIGKILL) == 409

@@ -73,15 +73,20 @@ def require_data(settings: NodeSettings, environment: Environment) -> None:
 
 
 def require_own_journal(settings: NodeSettings, environment: Environment) -> None:
-    """Raise ConfigInvalid or UnknownFormat as `open_journal` would, and DataDamaged for a copy.
+    """Raise ConfigInvalid or UnknownFormat, as `open_journal` would, by a header alone."""
+    path = _journal_path(settings)
+    if (found := recovery.owner(environment.disk, path)) is not None:
+        recovery.require_owner(path, found, settings.cluster, settings.id)
 
-    Unless the folder is a copy, this reads only a header, so it works beside the running node.
+
+def require_no_copy(settings: NodeSettings, environment: Environment) -> None:
+    """Raise DataDamaged if the folder is a copy of a running node's.
+
+    This reads the journal only if it is a copy, and so works beside the running node.
     """
     disk, path = environment.disk, _journal_path(settings)
-    if (owner := recovery.owner(disk, path)) is None:
-        return
-    recovery.require_owner(path, owner, settings.cluster, settings.id)
-    if marks.has_copied_mark(disk, path, owner.incarnation):
+    owner = recovery.owner(disk, path)
+    if owner is not None and marks.has_copied_mark(disk, path, owner.incarnation):
         found = recovery.recover(disk, path, settings.cluster, settings.id)
         if (error := marks.incompleteness(disk, path, found)) is not None:
             raise error

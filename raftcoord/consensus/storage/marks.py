@@ -1,21 +1,23 @@
 """Empty files by which a starting node recognizes a journal that may lack acknowledged records.
 
 Such a journal is valid in itself, only shorter, and the node cannot mark a copy that it never sees.
-So the node marks the original. While it runs, it keeps a `RunningMark`, whose name has that file's
-own birth time and inode number. Copying cannot preserve a birth time, whereas renames, mounts,
-`chown` and reboots do. An orderly stop replaces it by a `StopMark`, whose name has the end of the
-journal.
+So the node marks the original. A start writes `RunningMark`s, whose names have the file's own birth
+time and inode number. Copying cannot preserve a birth time, whereas renames, mounts, `chown` and
+reboots do. An orderly stop adds a `StopMark`.
 
                     original    copy
     stopped         starts      starts
     not stopped     starts      refused: the node may have gone on writing to the original
 
-A journal that ends before its `StopMark` is refused in any case. The names carry all data, because
-an empty file needs no disk space and cannot be torn.
+Each mark also has the end of the synced records, and a journal that ends earlier is refused in any
+case. The names carry all data, because an empty file needs no disk space and cannot be torn.
 
-A copy that is put back over a crashed node's folder would overwrite the mark in place, which keeps
-its birth time. So the node also replaces a second mark every `RENEWAL` seconds, which such a copy
-has to create again. The first mark stays, because a copy can miss a file that is being replaced.
+One `RunningMark` would not do, so a start writes two:
+
+- The first stays until the start after next. A copy that is under way omits a file that is removed,
+  and would then have no mark at all.
+- The second is replaced every `RENEWAL` seconds, and removed at a stop. A copy that is put back
+  over the original keeps the birth times of the files that exist, but has to create this one again.
 
 An image of a whole file system looks like the original. So does any folder from a file system
 without birth times, where only `DataFolders.guard` protects against copies.
@@ -60,16 +62,19 @@ _DRAFT: Final = "mark.tmp"
 
 
 def mark_running(disk: Disk, folder: str, incarnation: int, boot: int, since: Watermark) -> None:
-    """Replace all marks by that of this process. Blocks."""
+    """Write both marks of this process, and remove the outdated ones. Blocks."""
     former = _names(disk, folder, RunningMark) + _names(disk, folder, StopMark)
+    for first in _of_boot(disk, folder, incarnation, boot - 1)[:1]:
+        former.remove(_name(first))
+    _add_running(disk, folder, incarnation, boot, since)
     _add_running(disk, folder, incarnation, boot, since)
     _remove(disk, folder, former)  # last, so that a copy made meanwhile has a mark
 
 
 def renew(disk: Disk, folder: str, incarnation: int, boot: int, since: Watermark) -> None:
     """Replace the second mark of this process, unless nothing was written since. Blocks."""
-    present = sorted(_marks(RunningMark, disk.list(folder), incarnation))
-    if present and since > (present[-1].number, present[-1].end):
+    present = _of_boot(disk, folder, incarnation, boot)
+    if len(present) > 1 and since > (present[-1].number, present[-1].end):
         _add_running(disk, folder, incarnation, boot, since)
         _remove(disk, folder, [_name(mark) for mark in present[1:]])
 
@@ -77,7 +82,14 @@ def renew(disk: Disk, folder: str, incarnation: int, boot: int, since: Watermark
 def mark_stopped(disk: Disk, folder: str, incarnation: int, boot: int, end: Watermark) -> None:
     """Record that this process acknowledges nothing after `end`. Blocks."""
     disk.open(f"{folder}/{_name(StopMark(incarnation, boot, *end))}", create=True).close()
-    _remove(disk, folder, _names(disk, folder, RunningMark))
+    present = _of_boot(disk, folder, incarnation, boot)
+    _remove(disk, folder, [_name(mark) for mark in present[1:]])
+
+
+def _of_boot(disk: Disk, folder: str, incarnation: int, boot: int) -> list[RunningMark]:
+    """Return the marks of one process, oldest first."""
+    present = _marks(RunningMark, disk.list(folder), incarnation)
+    return sorted(mark for mark in present if mark.boot == boot)
 
 
 def _add_running(disk: Disk, folder: str, incarnation: int, boot: int, since: Watermark) -> None:
@@ -100,8 +112,9 @@ def _remove(disk: Disk, folder: str, names: list[str]) -> None:
 
 def has_copied_mark(disk: Disk, folder: str, incarnation: int) -> bool:
     """Return whether the folder may be a running node's copy, without reading its journal."""
-    present = _marks(RunningMark, disk.list(folder), incarnation)
-    return any(_is_copy(disk, folder, mark) for mark in present)
+    present = list(_marks(RunningMark, disk.list(folder), incarnation))
+    last_boot = max((mark.boot for mark in present), default=0)
+    return any(_is_copy(disk, folder, mark) for mark in present if mark.boot == last_boot)
 
 
 def incompleteness(disk: Disk, folder: str, found: Recovered) -> DataDamaged | None:
@@ -116,20 +129,22 @@ def incompleteness(disk: Disk, folder: str, found: Recovered) -> DataDamaged | N
     names = disk.list(folder)
     incarnation = found.header.incarnation
     stops = list(_marks(StopMark, names, incarnation))
-    ends_early = any((found.number, found.end) < (stop.number, stop.end) for stop in stops)
-    if ends_early and found.cut != "damaged":  # after a damaged record, the node abstains instead
+    runs = list(_marks(RunningMark, names, incarnation))
+    longest = max([(it.number, it.end) for it in stops + runs], default=(0, 0))
+    # After a damaged record, the node abstains instead.
+    if (found.number, found.end) < longest and found.cut != "damaged":
         problem = (
-            "the journal ends here, but was longer when the node stopped. If this folder is a copy,"
-            " start on the original, or copy that again"
+            "the journal ends here, but was once longer. If this folder is a copy, start on the"
+            " original, or stop the node and copy that again"
         )
         return damaged(last_file, found.end, problem)
-    # The marks of other boots come from an rsync without --delete, or an older version ran since.
+    # The marks of other boots say nothing about the process that wrote this journal last.
     if any(stop.boot == found.contents.boot for stop in stops):
         return None
     watermarks = list(filter(None, map(segments.watermark_of, names)))
-    for mark in _marks(RunningMark, names, incarnation):
+    for mark in runs:
         # A later watermark says how much the node had acknowledged, and this journal reaches it.
-        is_vouched_for = any(watermark >= (mark.number, mark.end) for watermark in watermarks)
+        is_vouched_for = any(watermark > (mark.number, mark.end) for watermark in watermarks)
         if mark.boot == found.contents.boot and not is_vouched_for and _is_copy(disk, folder, mark):
             text = (
                 f"{folder} was copied from a node that had not been stopped, so it may lack"

@@ -15,18 +15,18 @@ def test_a_node_marks_its_start_its_progress_and_its_stop(monkeypatch: pytest.Mo
     monkeypatch.setattr(marks, "RENEWAL", 0.01)
     disk = SimDisk()
 
-    def kinds() -> list[str]:
-        names = disk.list("data/n1/journal")
-        return [name.partition("-")[0] for name in names if not name.startswith("journal-")]
+    def present() -> list[str]:
+        return [name for name in disk.list("data/n1/journal") if not name.startswith("journal-")]
 
     async def run() -> None:
         node = Node(settings("init"), Log(), LoopEnvironment(disk))
         await node.start()
-        assert kinds() == ["running"]
+        at_start = present()
+        assert [name.partition("-")[0] for name in at_start] == ["running", "running"]
         await until(lambda: node.leads)
         await proposed(node, b"value")
-        await until(lambda: kinds() == ["running", "running"])
+        await until(lambda: present() != at_start)
         await node.stop()
-        assert kinds() == ["stopped"]
+        assert [name.partition("-")[0] for name in present()] == ["running", "stopped"]
 
     asyncio.run(run())

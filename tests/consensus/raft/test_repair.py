@@ -288,7 +288,7 @@ def test_damage_that_returns_is_replaced_each_time() -> None:
     assert world["B"].core.counters["damaged_files"] == 22
     assert world.disks["B"].list(SNAPSHOTS) == [marker_of(world).name]
     names = [name.partition("-")[0] for name in world.disks["B"].list(JOURNAL)]
-    assert names == ["journal", "journal", "running"], "the replacement, the spare file, one mark"
+    assert names == ["journal"] * 2 + ["running"] * 2, "the replacement, the spare file, the marks"
     restarts_unchanged(world)
 
 

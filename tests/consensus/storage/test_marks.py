@@ -9,6 +9,7 @@ import pytest
 from chaos.simulation.runtime.disk import Tree, kill_at
 from raftcoord import system
 from raftcoord.consensus.storage import records, segments
+from raftcoord.consensus.storage.marks import has_copied_mark
 from raftcoord.errors import DataDamaged
 from tests.consensus.harness.journal_world import FOLDER, World, killed, new_world
 
@@ -51,7 +52,8 @@ def test_a_copy_of_a_running_node_is_refused_until_its_mark_is_deleted(
         world.open()
     assert world.disk.operations == before
     assert f"{FOLDER}/running-*" in refusal.value.detail
-    world.disk.remove(refusal.value.fields["file"])
+    for name in marks(world):
+        world.disk.remove(f"{FOLDER}/{name}")
     assert_opens_whole(world)
 
 
@@ -69,7 +71,7 @@ def test_a_copy_of_a_stopped_node_starts_and_becomes_an_original() -> None:
     replace_folder(world, world.disk.copy(FOLDER))
     assert_opens_whole(world)
     world.journal.mark_running()()
-    assert len(marks(world)) == 1
+    assert not has_copied_mark(world.disk, FOLDER, world.journal.incarnation)
     world.crash()
     assert_opens_whole(world)
 
@@ -99,17 +101,42 @@ def overwrite_folder(world: World, copy: Tree) -> None:
 @pytest.mark.parametrize("is_stopped", [True, False], ids=["stopped", "crashed"])
 def test_a_copy_that_is_mirrored_over_the_original_is_refused(is_stopped: bool) -> None:
     world = running_world()
-    if not is_stopped:
-        world.run([("add", 1), ("sync",)])
+    copy = world.disk.copy(FOLDER)
+    world.run([("add", 1), ("sync",)])
+    if is_stopped:
+        stop(world)
+    else:
         world.journal.renew_mark()
+    assert len(marks(world)) == 2
+    world.crash()
+    overwrite_folder(world, copy)
+    with pytest.raises(DataDamaged):
+        world.open()
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["stop", "restart"])
+def test_a_copy_that_omits_the_files_removed_meanwhile_is_refused(restarts: bool) -> None:
+    world = running_world()
     copy = world.disk.copy(FOLDER)
     world.run([("add", 1), ("sync",)])
     world.journal.renew_mark()
-    assert len(marks(world)) == 2
-    if is_stopped:
-        stop(world)
+    stop(world)
+    if restarts:
+        world.open().mark_running()()
+        world.crash()
+    names = {path: file for path, file in copy.names.items() if world.disk.exists(path)}
+    replace_folder(world, Tree(names, {}))
+    with pytest.raises(DataDamaged):
+        world.open()
+
+
+def test_a_stopped_copy_that_is_added_to_a_later_run_is_refused() -> None:
+    world = running_world()
+    stop(world)
+    copy = world.disk.copy(FOLDER)
+    world.open().mark_running()()
     world.crash()
-    overwrite_folder(world, copy)
+    world.disk.put(copy)
     with pytest.raises(DataDamaged):
         world.open()
 
@@ -122,7 +149,7 @@ def test_an_idle_or_stopped_node_does_not_renew_its_mark() -> None:
     world.run([("add", 1), ("sync",)])
     world.journal.mark_stopped()()
     world.journal.renew_mark()
-    assert [name.partition("-")[0] for name in marks(world)] == ["stopped"]
+    assert [name.partition("-")[0] for name in marks(world)] == ["running", "stopped"]
 
 
 def test_the_marks_of_a_run_before_an_older_version_do_not_count() -> None:
@@ -164,6 +191,7 @@ def test_a_damaged_last_record_after_a_stop_leads_to_abstention() -> None:
 
 def test_a_copy_is_refused_again_after_a_suspension_has_left_a_watermark() -> None:
     world = running_world()
+    world.run([("add", 1), ("sync",)])
     world.journal.suspend()
     world.journal.guard_copy()()
     world.journal.resume()
@@ -194,7 +222,7 @@ def test_the_original_starts_after_a_power_cut_during_any_step(mark: str, seed: 
         world.crash(Random(seed))
         assert_opens_whole(world)
         world.journal.mark_running()()
-        assert len(marks(world)) == 1
+        assert len(marks(world)) == 3, "two of this process, and the first of the one before"
         if not was_killed:
             break
 

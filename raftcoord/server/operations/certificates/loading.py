@@ -229,6 +229,13 @@ def strict_rejection(files: TlsConfig) -> str | None:
     return None
 
 
+def admits_sibling_authorities(files: TlsConfig) -> bool:
+    """Return whether the clients' CAs include one that has signed another of them."""
+    authorities = load_contexts(files).http.get_ca_certs()
+    signers = {one["issuer"] for one in authorities if one["issuer"] != one["subject"]}
+    return any(one["subject"] in signers for one in authorities)
+
+
 def _load_verified(files: TlsConfig, node: str) -> tuple[TlsContexts, list[Expiry]]:
     """Load the files and verify that other members would accept the certificate for `node`.
 
