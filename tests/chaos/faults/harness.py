@@ -37,7 +37,7 @@ class Cluster(Observer):
         tail_was_cut: whether a member has dropped the tail of its journal.
     """
 
-    def __init__(self, profile: str = "three", workload: str = "rings") -> None:
+    def __init__(self, profile: str = "three", workload: str = "rings", **sizes: int) -> None:
         self.exits: list[tuple[str, str]] = []
         self.notes: list[str] = []
         self.slugs: set[str | None] = set()
@@ -47,7 +47,7 @@ class Cluster(Observer):
         self.tail_was_cut = False
         self._nemeses: list[Nemesis] = []
         light = replace(PROFILES[profile], clients=2, load=8.0, workloads=(workload,))
-        sizes = {"snapshot": 1 << 20}  # only a fault causes a snapshot
+        sizes["snapshot"] = 1 << 20  # only a fault causes a snapshot
         self.world = World(1, profile=replace(light, sizes=sizes), observers=[self])
         self.hosts = self.world.hosts
 

@@ -135,6 +135,7 @@ EFFECTS: dict[str, Effect] = TEMPORARY | {
     "failed_folder": failed_on_io_error,
     "failing_reads": failed_on_io_error,
     "wipe": rejoined,
+    "repeat_first_start": lambda c: any(node.core.log.began_late for node in c.nodes()),
     "flip_entry": rejected_its_data_and_rejoined,
     "flip_vote": rejected_its_data_and_rejoined,
     "flip_journal": rejected_its_data_and_rejoined,
@@ -178,7 +179,8 @@ AFTER = {"flip_snapshot": "snapshot", "downgrade": "upgrade"}
 @pytest.mark.parametrize("fault", FAULTS)
 def test_fault_has_its_effect_and_the_cluster_recovers(fault: str) -> None:
     workload = "chaos.workloads.locks:OwnLock" if fault.startswith("force_release") else "rings"
-    cluster, effect = Cluster(PROFILES.get(fault, "three"), workload), EFFECTS[fault]
+    sizes = {"segment": 2 << 10} if fault == "failed_folder" else {}  # only a new file meets it
+    cluster, effect = Cluster(PROFILES.get(fault, "three"), workload, **sizes), EFFECTS[fault]
     with cluster.running():
         if fault in AFTER:
             cluster.inject(AFTER[fault], EFFECTS[AFTER[fault]])
