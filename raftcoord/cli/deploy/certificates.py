@@ -81,7 +81,8 @@ def renew_all(
         files |= within(f"hosts/{node}", _host_files(folder, config, pair))
     with replacing(folder, files) as draft:
         for node, config in configs.items():
-            new, ca = _tls_files(draft, config), _tls_files(folder, config).ca
+            new = _tls_files(draft, config)
+            ca = _tls_files(folder, config).ca
             require_nodes_accept(TlsConfig(new.cert, new.key, ca), node, Path(ca))
     return [name for name in clients if name.endswith(".pem")]
 

@@ -84,7 +84,8 @@ def require_no_copy(settings: NodeSettings, environment: Environment) -> None:
 
     This reads the journal only if it is a copy, and so works beside the running node.
     """
-    disk, path = environment.disk, _journal_path(settings)
+    disk = environment.disk
+    path = _journal_path(settings)
     owner = recovery.owner(disk, path)
     if owner is not None and marks.has_copied_mark(disk, path, owner.incarnation):
         found = recovery.recover(disk, path, settings.cluster, settings.id)

@@ -89,7 +89,8 @@ class RestoredLocks:
     def _revive(self, token: int, doubtful: _Doubtful) -> None:
         """Add a closed grant for one that may not have ended."""
         grant, limit, duration = doubtful
-        name, until = grant.name, self._store.clock + duration
+        name = grant.name
+        until = self._store.clock + duration
         if self._grants.table.get(token) is not None:  # its `delay` has closed it
             self._scheduler.free(token, "forced")
         lock = self._locks.get(name) or Lock(0, 0, 0, 0, limit, 0)

@@ -41,7 +41,8 @@ def access_warnings(auth: Auth, machine: Machine) -> list[HealthProblem]:
 def credential_seconds_left(gateway: Gateway, public: str) -> float | None:
     """Return how long this node still accepts a credential; None if it has no lifetime."""
     machine = gateway.machine
-    lifetime, end = machine.access.lifetimes.get(public), machine.access.intended_end(public)
+    lifetime = machine.access.lifetimes.get(public)
+    end = machine.access.intended_end(public)
     if lifetime is None:
         return None
     # At least 1 ms, because the state machine has not applied the expiry yet.
