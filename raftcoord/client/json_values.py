@@ -1,8 +1,8 @@
 """The one rule for a program's values: they consist of JSON's own types.
 
 The encoders accept more, but a `Decimal` or a UUID comes back as a str, and a set as a list. Keys
-reject such a value. Released programs send them in `meta`, results and elections' values, so those
-are sent as the encoder converts them, with a warning. What it leaves unconverted is rejected.
+reject such a value. In `meta`, results and elections' values, it is sent as the encoder converts
+it, with a warning. Bytes, NaN, infinities and keys that are numbers are rejected everywhere.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import logging
 import math
 import warnings
 from collections.abc import Callable, Mapping, Set
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -25,7 +26,7 @@ MAX_SHOWN: Final = 1_024
 """Warnings that are remembered as shown. Their texts have a program's keys, which may be ids."""
 _INTEGERS: Final = range(-(1 << 63), 1 << 64)
 """The integers that MessagePack can encode."""
-_NOT_ENCODABLE: Final = (TypeError, ValueError, OverflowError, RecursionError)
+NOT_ENCODABLE: Final = (TypeError, ValueError, OverflowError, RecursionError)
 _shown: dict[Any, Any] = {}
 _log = logging.getLogger("raftcoord.sagas")
 
@@ -130,6 +131,20 @@ def through_json(value: Any) -> Any:
     return msgspec.json.decode(msgspec.json.encode(value))
 
 
+def reject_changes(field: str, value: object) -> None:
+    """Raise WrongType for a part that JSON would change: bytes, NaN, infinity or a numeric key.
+
+    A value that cannot be encoded at all passes. The caller rejects it when it encodes it.
+    """
+    found: list[Mismatch] = []
+    with suppress(Malformed, *NOT_ENCODABLE):
+        copy_json(msgspec.to_builtins(value, builtin_types=BINARY), found.append)
+    for mismatch in found:
+        if mismatch.is_key or isinstance(mismatch.part, (*BINARY, float)):
+            text = f"{mismatch.describe(field)}: {mismatch.advice}"
+            raise arguments.WrongType(text, field=field, allowed="a JSON value")
+
+
 def check_value(field: str, value: object, convert: Convert = through_msgpack) -> None:
     """Warn of each type in a value that arrives as another. Call it in the program's thread.
 
@@ -161,7 +176,7 @@ def _conversions(field: str, value: object, convert: Convert) -> list[str]:
         copy_json(value, note)
         if first:
             copy_json(convert(value), unconverted.append)
-    except (Malformed, *_NOT_ENCODABLE):
+    except (Malformed, *NOT_ENCODABLE):
         return []  # the caller rejects or drops it when it encodes it
     if unconverted:
         text = f"{unconverted[0].describe(field)}: {unconverted[0].advice}"
@@ -171,9 +186,7 @@ def _conversions(field: str, value: object, convert: Convert) -> list[str]:
 
 def _describe(field: str, mismatch: Mismatch, convert: Convert) -> str:
     (arrived,) = convert({mismatch.part: None} if mismatch.is_key else [mismatch.part])
-    kind = "None" if arrived is None else type(arrived).__name__
-    if isinstance(mismatch.part, BINARY):
-        kind += " in Base64"
+    kind = type(arrived).__name__
     return f"{mismatch.describe(field)}, and arrives as {kind}: {mismatch.advice}"
 
 

@@ -32,11 +32,12 @@ CONVERTED = [
     (Size.LARGE, 3),
     (Line(2), {"pieces": 2}),
 ]
-ONLY_IN_RESULTS = [
-    (b"bolt", "Ym9sdA=="),
-    (datetime(2026, 11, 24, tzinfo=UTC), "2026-11-24T00:00:00Z"),
-    (float("nan"), None),
-    ({7: 1}, {"7": 1}),
+ZONED_TIME = datetime(2026, 11, 24, tzinfo=UTC)
+CHANGED_BY_JSON = [
+    (b"bolt", "bytes", "Ym9sdA=="),
+    (float("nan"), "nan", None),
+    ({7: 1}, "int key 7", {"7": 1}),
+    (Line(b"2"), "bytes", {"pieces": "Mg=="}),
 ]
 
 
@@ -53,7 +54,7 @@ def test_meta_is_sent_with_a_warning(client: Client, value: Any, arrived: Any) -
         client.keys.put("a", [value])
 
 
-@pytest.mark.parametrize(("value", "arrived"), [*CONVERTED, *ONLY_IN_RESULTS])
+@pytest.mark.parametrize(("value", "arrived"), [*CONVERTED, (ZONED_TIME, "2026-11-24T00:00:00Z")])
 def test_result_is_sent_with_a_warning(client: Client, value: Any, arrived: Any) -> None:
     with pytest.warns(UserWarning, match=r"x: result\['a'\] .* arrives as") as seen:
         run = Order("x", x=[{"a": value}]).run(client)
@@ -61,7 +62,49 @@ def test_result_is_sent_with_a_warning(client: Client, value: Any, arrived: Any)
 
 
 @pytest.mark.filterwarnings("error")
-@pytest.mark.parametrize("value", [value for value, _ in ONLY_IN_RESULTS])
+@pytest.mark.parametrize(("value", "cause", "changed"), CHANGED_BY_JSON)
+def test_a_result_that_json_would_change_commits_but_cannot_be_read(
+    client: Client, value: Any, cause: str, changed: Any
+) -> None:
+    def read(results: dict[str, Any]) -> int:
+        for reader in (results.__getitem__, results.get, (results | {}).get):
+            with pytest.raises(Malformed, match=rf"step x .*result\['a'\].*{cause}"):
+                reader("x")
+        assert results.get("other") is None
+        return 1
+
+    order = Order("xb", x=[{"a": value}], b=[lambda message: read(message.results)])
+    run = order.run(client)
+    assert (run.decision, run.results, run.dropped_results) == ("commit", {"b": 1}, ["x"])
+    elsewhere = client.attach(run.id)
+    elsewhere.wait(0)
+    read(elsewhere.results)
+    stored = client.transaction_state(run.id)["participants"]["x"]["result"]
+    assert stored["value"] == {"a": changed}, "an operator may need it"
+
+
+def test_a_dropped_result_names_the_cause_and_is_none_for_get(client: Client) -> None:
+    results = Order("x", x=[object()]).run(client).results
+    assert results.get("x") is None
+    with pytest.raises(KeyError, match="not JSON"):
+        results["x"]
+
+
+@pytest.mark.parametrize(("value", "cause", "changed"), CHANGED_BY_JSON)
+def test_a_vote_rejects_a_result_that_json_would_change(
+    driver: Driver, value: Any, cause: str, changed: Any
+) -> None:
+    async def scenario(d: Driver) -> None:
+        run = await d.call(d.client.saga({"a": None}))
+        with pytest.raises(Malformed, match=cause):
+            await d.call(run.vote("a", result=value))
+        assert await d.call(run.wait(0)) is None
+
+    driver.run(scenario)
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("value", [b"bolt", float("nan"), {7: 1}, ZONED_TIME])
 def test_meta_that_a_node_rejects_is_named(client: Client, value: Any) -> None:
     meta = {**PRICE, "a": value}
     with pytest.raises(Malformed, match=r"meta\['a'\] (has|is) "):
@@ -91,6 +134,15 @@ def test_values_that_keys_accept_get_no_warning(client: Client) -> None:
     client.keys.put("a", value)
     run = Order("x", x=[value]).run(client, value)
     assert run.results["x"] == client.keys.get("a")
+
+
+def test_a_recorded_error_omits_the_secrets_in_urls(client: Client) -> None:
+    error = OSError("503 for url 'https://ann:hunter2@pay.example/charges?api_key=sk_1'")
+    error.add_note("see https://pay.example/logs?token=sk_2")
+    order = Order("x", options={"retry_interval": 0.01}, x=[error, 1])
+    (attempt,) = order.run(client).attempts["x"]
+    assert "pay.example/charges" in attempt["text"]
+    assert [word for word in ("hunter2", "sk_1", "sk_2") if word in attempt["text"]] == []
 
 
 def test_each_call_with_a_value_warns_at_its_line(driver: Driver) -> None:

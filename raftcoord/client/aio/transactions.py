@@ -7,7 +7,7 @@ from typing import Any, Self
 
 from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.errors import Misused
-from raftcoord.client.json_values import warn_of_result
+from raftcoord.client.json_values import reject_changes, warn_of_result
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.background import shielded
@@ -136,6 +136,7 @@ class AsyncTrackedTransaction(BaseTracked):
             TransactionDecided: the vote is too late. After an abort, undo the work.
             VoteConflict: the participant has already voted differently.
         """
+        reject_changes("result", result)
         warn_of_result(participant, result)
         await self._vote(participant, vote, result)
 

@@ -193,7 +193,7 @@ class Update:
         self._store = store
         self._key = parse_key(key)
         self._default = default
-        self._guards = _parse_guards(guards)  # once: they may be an iterator
+        self._guards = parse_guards(guards, terms=True)  # once: they may be an iterator
         self._version = 0
         self._backoff = Backoff(MAX_CONFLICT_DELAY)
         self._until = math.inf
@@ -250,17 +250,7 @@ def _conditions(versions: Mapping[str, int], guards: Guards) -> Fields:
         {"key": parse_key(key), "version": parse_integer("if_version", version)}
         for key, version in versions.items()
     ]
-    return {"conditions": conditions, "guards": _parse_guards(guards)}
-
-
-def _parse_guards(guards: Guards | None) -> list[Fields]:
-    if guards is None:
-        text = (
-            "guards is None, as try_lock() is while another owner holds the lock; nothing was"
-            " written. Check the grant first, or omit guards for a write that needs no lock"
-        )
-        raise arguments.WrongType(text, field="guards", allowed="grants, or the API's guards")
-    return parse_guards(guards, terms=True)
+    return {"conditions": conditions, "guards": parse_guards(guards, terms=True)}
 
 
 def _mapping(option: str, given: object) -> Mapping[str, Any]:

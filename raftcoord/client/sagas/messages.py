@@ -43,7 +43,8 @@ class Message(msgspec.Struct, frozen=True):
         ask: `"in_order"` for a saga, `"at_once"` for TCC, otherwise None.
         uid: identifies the transaction even if its cluster is wiped and recreated.
         results: the results so far, by participant.
-        dropped_results: the participants whose results could not be stored.
+        dropped_results: the participants whose results could not be stored, or were rejected.
+            Reading a rejected one from `results` raises Malformed.
         identity: the identity that began the transaction. None if it began without access control,
             if the cluster is too old to send it, and in a `Saga`.
         expires_in: seconds that were left of the transaction's timeout when the request was made.

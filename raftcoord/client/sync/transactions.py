@@ -7,7 +7,7 @@ from typing import Any, Self
 
 from raftcoord.client.core import Core
 from raftcoord.client.errors import Misused
-from raftcoord.client.json_values import warn_of_result
+from raftcoord.client.json_values import reject_changes, warn_of_result
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.transactions import BaseTracked, TransactionHandle, Until, Vote
@@ -132,6 +132,7 @@ class TrackedTransaction(BaseTracked):
             TransactionDecided: the vote is too late. After an abort, undo the work.
             VoteConflict: the participant has already voted differently.
         """
+        reject_changes("result", result)
         warn_of_result(participant, result)
         self._core.background.run(self._vote(participant, vote, result))
 

@@ -14,7 +14,7 @@ from typing import Any, Final, Unpack
 import msgspec
 
 from raftcoord import arguments
-from raftcoord.client.json_values import check_value
+from raftcoord.client.json_values import check_value, reject_changes
 from raftcoord.client.options import (
     DeliveryOptions,
     Duration,
@@ -285,8 +285,10 @@ def to_json_value(field: str, value: Any, limit: int = sys.maxsize) -> Any:
     """Return a value as the cluster will decode it.
 
     Raises:
-        Malformed: it is not JSON, nested too deep, or has more than `limit` bytes as MessagePack.
+        Malformed: it is not JSON, JSON would change it, it is nested too deep, or it has more than
+            `limit` bytes as MessagePack.
     """
+    reject_changes(field, value)
     try:
         stored = as_stored(value)
     except (TypeError, ValueError, RecursionError) as error:

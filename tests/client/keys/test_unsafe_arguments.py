@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
-
 import pytest
 
 from raftcoord.client import Malformed
@@ -30,24 +28,19 @@ def test_the_result_of_a_failed_try_lock_is_no_guard(driver: Driver) -> None:
                     await driver.call(write(keys, guards))
                 assert rejection.value.fields["field"] == "guards", name
         assert await driver.call(keys.get("a")) == 1
-        with pytest.warns(UserWarning, match="guards is None") as warned:
+        with pytest.raises(Malformed, match="guards is None"):
             driver.client.transaction(["db"], guards=None)
-        assert warned[0].filename == __file__
 
     driver.run(scenario)
 
 
-def test_deleting_all_keys_warns_unless_it_is_confirmed(driver: Driver) -> None:
+def test_deleting_all_keys_needs_a_confirmation(driver: Driver) -> None:
     async def scenario(driver: Driver) -> None:
         keys = driver.client.keys
         await driver.call(keys.commit({"a": 1, "b": 2}))
-        with pytest.warns(UserWarning, match="all_keys=True") as warned:
-            assert await driver.call(keys.delete_prefix("")) == 2
-        assert "raftcoord/client" not in warned[0].filename
-        await driver.call(keys.commit({"a": 1, "b": 2}))
-        with warnings.catch_warnings():
-            warnings.simplefilter("error", UserWarning)
-            assert await driver.call(keys.delete_prefix("a")) == 1
-            assert await driver.call(keys.delete_prefix("", all_keys=True)) == 1
+        with pytest.raises(Malformed, match="all_keys=True"):
+            await driver.call(keys.delete_prefix(""))
+        assert await driver.call(keys.delete_prefix("a")) == 1
+        assert await driver.call(keys.delete_prefix("", all_keys=True)) == 1
 
     driver.run(scenario)

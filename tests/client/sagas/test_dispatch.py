@@ -92,7 +92,6 @@ def test_a_backlog_costs_one_request_for_each_function(
     assert sent == {word: 10 * count for word, count in requests.items()}
 
 
-@pytest.mark.filterwarnings("ignore:b. result is nan")
 @pytest.mark.parametrize(
     "script",
     [

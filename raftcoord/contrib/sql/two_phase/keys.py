@@ -20,6 +20,7 @@ from uuid import UUID
 import msgspec
 
 from raftcoord import arguments
+from raftcoord.client.json_values import reject_changes
 from raftcoord.contrib.sql.clean_up import STEP_RETENTION
 from raftcoord.contrib.sql.operations.parts import Branch, Damaged, KeyRow, Location, Receipt
 from raftcoord.contrib.sql.outbox import as_stored
@@ -138,6 +139,7 @@ class Key:
         """
         if result is None:
             return None
+        reject_changes("result", result)
         text = _as_json("result", result, is_sorted=False)
         if len(text) > MAX_RESULT:
             problem = f"result has {len(text)} bytes as JSON: store an id instead"
