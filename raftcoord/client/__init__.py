@@ -16,6 +16,7 @@ The implementation, from top to bottom:
 - `core`: wires the components of one client together.
 - `options`, `json_values`: option types, and the validation of options and values.
 - `keys`, `locks`, `rings`, `transactions`, `watches`: one feature each.
+- `step_results`: results of steps that JSON would change, and the errors of reading them.
 - `guards`: the conditions that keys and transactions share.
 - `leases`, `session_ttls`: sessions, their TTLs and their renewal.
 - `transport`: connections, leader discovery and retries.

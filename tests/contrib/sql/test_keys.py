@@ -87,6 +87,13 @@ def test_first_caller_gets_the_result_in_the_form_of_a_repeat(bank):
 
 
 @on("postgres")
+def test_guards_of_none_are_refused(bank):
+    with pytest.raises(Malformed, match="guards is None"):
+        transfer(bank, guards=None)
+    assert bank.amounts() == [100, 100]
+
+
+@on("postgres")
 def test_guard_that_has_ended_hides_no_commit(bank):
     with bank.client.lock("accounts") as grant:
         transfer(bank, guards=[grant])
@@ -111,7 +118,7 @@ def test_failure_that_no_repeat_cures_propagates_and_frees_the_key(bank):
     for error in KeyError(), TimeoutError(), ConnectionResetError(), unknown:
         with pytest.raises(type(error)):
             transfer(bank, during=lambda error=error: fail(error))
-    for result in object(), "x" * 2**20:
+    for result in object(), "x" * 2**20, b"receipt", {7: 1}:
         with pytest.raises(Malformed, match="result"):
             transfer(bank, result=result)
     lock = bank.client.lock("accounts")

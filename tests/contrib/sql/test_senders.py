@@ -108,7 +108,9 @@ def test_invalid_arguments_are_rejected_at_once(database: Database) -> None:
         ({"mail": "/mail"}, None, "not an http"),
         (MAIL, [1], "meta must be a dict"),
         (MAIL, {"a": object()}, "meta is not JSON"),
-        (MAIL, {"a": float("nan")}, "meta is not JSON"),
+        (MAIL, {"a": float("nan")}, "is nan"),
+        (MAIL, {"a": b"bolt"}, "bytes"),
+        (MAIL, {"a": {7: 1}}, "int key 7"),
         (MAIL, {"a": "x" * 65_536}, "at most 65536"),
     ]
     for receivers, meta, text in messages:

@@ -179,10 +179,11 @@ def test_work_on_a_scoped_session_itself_belongs_to_the_step(database, raftcoord
 
 
 @on("sqlite")
-def test_result_that_is_not_json_fails_its_step(database, raftcoord_client):
+@pytest.mark.parametrize("result", [object(), b"bolt", {7: 1}], ids=["object", "bytes", "int key"])
+def test_result_that_is_not_json_fails_its_step(database, raftcoord_client, result):
     saga = Saga("order")
     db = sql.Database(partial(database._connect, database.drivers[0], autocommit=False))
-    saga.step(lambda message, db: object(), name="a", db=db).undo(lambda message, db: None)
+    saga.step(lambda message, db: result, name="a", db=db).undo(lambda message, db: None)
     run = saga.run(raftcoord_client, wait=0)
     assert (run.decision, "Return a row's id" in run.attempts["a"][-1]["text"]) == (None, True)
 
