@@ -5,6 +5,7 @@
 - `alchemy_private`: the private names of SQLAlchemy that this needs.
 - `state`: the transactions and savepoints of the library, as each ORM must see them.
 - `sessions`: the objects and commit listeners of SQLAlchemy's sessions in those.
+- `stale_objects`: the objects that such a session has loaded before a fence.
 - `begin_hooks`: SQLAlchemy's hooks at the start of a transaction.
 - `endings`: SQLAlchemy's own commit or rollback after a two-phase transaction.
 """

@@ -92,6 +92,19 @@ def expire_alone(state: Any, session: Any) -> None:
     state.parents = parents  # or a flush would take a child that has been moved for an orphan
 
 
+def doubt_existence(state: Any, key: str) -> None:
+    """Make `Session.get` look for an object's row, but keep its attributes readable.
+
+    A program needs the object's key to ask whether the row still exists, so `Session.expire` would
+    break it. After `Session.expunge`, a change of the object would be dropped without an error.
+
+    Args:
+        key: an attribute of the primary key, which that query will read.
+    """
+    _private(state, "expired_attributes").add(key)
+    state.expired = True
+
+
 def check_session(session: Any) -> None:
     """Raise Misused if a session's transaction lacks a name of the next two functions."""
     if (transaction := session.get_transaction()) is not None:
