@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -34,6 +35,25 @@ class BasePartition(Handle):
         self.ring = ring
         self.id = partition
         self.token = token
+        self._process = os.getpid()
+        self._remaining: Callable[[], float] | None = None
+        """Returns the seconds left of the member's lease. None after an orderly handover."""
+
+    def _known_loss(self) -> str | None:
+        """Return why the partition was lost, if this process knows that.
+
+        A revoked partition is not lost yet, because its next owner waits for the task.
+        """
+        remaining = self._remaining
+        # A forked child does not see the renewals.
+        if remaining is None or self._process != os.getpid() or remaining() > 0:
+            return None
+        return "the lease of its member has ended"
+
+    def _release(self) -> None:
+        """Record that the work has ended, so that a later end of the lease is no loss."""
+        if self._known_loss() is None:
+            self._remaining = None
 
     def _label(self) -> str:
         return f"{self.ring}/{self.id}"
@@ -76,6 +96,14 @@ class PartitionTask:
         self._failures = failures
         self._on_end = on_end
         self._loop = asyncio.get_running_loop()
+        self._lease = served.view.lease
+        self._argument: BasePartition | None = None
+
+    def bind(self, argument: BasePartition) -> None:
+        """Tie the partition that the function gets to the member's lease, until `end`."""
+        assert self._lease is not None, "a member without a lease starts no task"
+        self._argument = argument
+        argument._remaining = self._lease.remaining
 
     @contextmanager
     def serving(self) -> Iterator[bool]:
@@ -97,6 +125,8 @@ class PartitionTask:
 
     def end(self) -> None:
         """Report from any thread that the function will not be called again."""
+        if self._argument is not None:
+            self._argument._release()
         with suppress(RuntimeError):  # the client's loop is closed
             self._loop.call_soon_threadsafe(self._on_end, self)
 
