@@ -31,6 +31,10 @@ _LOCK: Final = f"""
     perform pg_advisory_xact_lock({_LOCK_KEY});
     -- Unlike the advisory lock, a new table lock refreshes this session's cache of the catalog.
     perform from pg_catalog.pg_ts_template;"""
+IS_CREATING: Final = f"""exists (
+    select from pg_locks where pid = pg_backend_pid() and locktype = 'advisory'
+    and objid = ({_LOCK_KEY}::bigint & 4294967295)::oid)"""
+"""SQL condition: the current transaction has created a table, and so holds the lock for that."""
 
 _DATABASE: Final = "from pg_database where datname = current_database()"
 _SCHEMA: Final = "from pg_namespace where nspname = 'raftcoord'"

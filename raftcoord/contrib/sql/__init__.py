@@ -7,6 +7,8 @@
 Each database prepares its part, the cluster decides, and each database commits or rolls back. If a
 client dies in between, `recover` finishes the prepared parts.
 
+`Database.lock` runs a block in one transaction under a lock.
+
 `Database`, `participant` and `step` apply the requests of a saga exactly once, in a `Saga` and in a
 web service. `send` and `saga` tie a message or a saga to a local commit. `fence` rejects the
 transactions of a former lock holder, and `Database` those of a `Poller`'s former worker.
@@ -17,7 +19,8 @@ This package has the course of each function, and no SQL of any one database. Th
 - `transactions`, `database`, `participants`, `steps`, `outbox`, `backlog`, `fences`, `recovery`,
   `tables`: the public functions.
 - `sources`: the engines, pools and functions from which a `Database` takes its connections.
-- `rounds`: the transaction around a `Poller`'s function.
+- `rounds`: the transaction around a `Poller`'s function, or a lock's block.
+- `locks`: the block of `Database.lock`.
 - `two_phase`: the course of a transaction.
 - `databases`: chooses the database and the driver by the connection.
 - `operations`: what a database must supply.

@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 import sqlite3
 from abc import abstractmethod
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
@@ -261,13 +261,13 @@ class Sqlite(Portable):
         await self._use(_expire_at_rollback)
         return progress
 
-    async def begin_round(self, fence: Fence | None, timeout: float, *, writes: bool) -> bool:
+    async def begin_round(self, fences: Sequence[Fence], timeout: float, *, writes: bool) -> bool:
         with self.explaining():
             if writes:
                 await self._use(_begin)
             elif not await self._use(lambda connection: connection.in_transaction):
                 await self.run("begin")
-            await super().begin_round(fence, timeout, writes=writes)
+            await super().begin_round(fences, timeout, writes=writes)
         self.orm.record_begun(is_begun=True)
         await self._use(_expire_at_rollback)
         return True

@@ -245,9 +245,8 @@ class Portable(Driver):
             *(state, result, barrier.id, barrier.participant),
         )
 
-    async def begin_round(self, fence: Fence | None, timeout: float, *, writes: bool) -> bool:
-        if fence is not None:
-            await self._store_in_transaction([fence])
+    async def begin_round(self, fences: Sequence[Fence], timeout: float, *, writes: bool) -> bool:
+        await self._store_in_transaction(fences)
         await self.run(BLOCK)
         return True
 

@@ -1,0 +1,10 @@
+"""`Database.lock`: one fenced transaction under a lock.
+
+- `blocks`: the course of a block, from the acquire to the release.
+- `atomic`: the block inside a transaction of Django.
+- `sessions`: ends a SQLAlchemy session's own transaction after the block.
+"""
+
+from raftcoord.contrib.sql.locks.blocks import block
+
+__all__ = ["block"]

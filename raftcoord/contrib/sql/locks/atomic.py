@@ -1,0 +1,128 @@
+"""The block of `Database.lock` inside Django's `atomic`, as under `ATOMIC_REQUESTS`.
+
+The transaction commits after the block, and Django has no hook for its rollback. So the lock is
+released at the end of the block, and the fence's row, which stays locked, holds the next holder up.
+
+A second block of the same transaction must not acquire that name again: the next holder has the
+lock, and waits for this transaction. So each fence leaves a mark among the commit hooks, which
+Django drops when the transaction or the savepoint ends. A marked name is fenced again with its
+former token, so that safety does not depend on the mark.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from importlib import import_module
+from typing import Any
+
+from raftcoord.client import Grant, Lock, Unavailable
+from raftcoord.contrib.sql import databases
+from raftcoord.contrib.sql.blocking import complete
+from raftcoord.contrib.sql.fences import fence
+from raftcoord.contrib.sql.operations.driver import Driver
+from raftcoord.contrib.sql.sources import Source, connect_beside_django
+from raftcoord.errors import GuardFailed, OutcomeUnknown
+
+LockOf = Callable[[Sequence[str]], Lock]
+"""Returns the lock of some names, with the block's options."""
+
+
+@dataclass(eq=False)
+class _Mark:
+    """A commit hook that does nothing, but records fences.
+
+    Attributes:
+        outermost: the `atomic` of the transaction that has them.
+    """
+
+    tokens: dict[str, int]
+    outermost: object
+
+    def __call__(self) -> None:
+        pass
+
+
+def open_transaction(source: Source) -> Any:
+    """Return the source's connection if that is inside Django's `atomic`, or else None."""
+    if source.alias is None:
+        return None
+    django = import_module("django.db").connections[source.alias]
+    return django if django.in_atomic_block else None
+
+
+@contextmanager
+def joined(django: Any, names: Sequence[str], lock_of: LockOf) -> Iterator[None]:
+    """Fence the open transaction, and run the block in a savepoint."""
+    django.validate_no_broken_transaction()
+    marked = _marked_tokens(django)
+    for name in sorted(marked.keys() & names):
+        fence(django, name=name, token=marked[name], kind="lock")
+    missing = [name for name in names if name not in marked]
+    if not missing:
+        with _savepoint(django):
+            yield
+        return
+    _ensure_table(django)
+    with lock_of(missing) as grant:
+        # The fence outlasts a failed block, because MySQL keeps its row locked in any case.
+        try:
+            with _savepoint(django):
+                fence(django, grant)
+        except GuardFailed:
+            grant.ensure_held()
+            raise
+        mark(django, grant)
+        with _savepoint(django):
+            mark(django, grant)  # in a `TestCase`, this savepoint can be the outermost
+            yield
+            grant.ensure_held()
+        # The work is kept, so neither a loss nor an outage may raise now.
+        with suppress(Unavailable, OutcomeUnknown):
+            grant.release()
+
+
+@contextmanager
+def _savepoint(django: Any) -> Iterator[None]:
+    with import_module("django.db.transaction").atomic(django.alias):
+        yield
+        django.validate_no_broken_transaction()  # it would roll back in silence
+
+
+def mark(django: Any, grant: Grant) -> None:
+    """Record that the open transaction has the fences of a grant."""
+    if django.commit_on_exit:  # without autocommit, the hooks outlast a commit
+        django.on_commit(_Mark(grant.tokens, _outermost(django)))
+
+
+def _marked_tokens(django: Any) -> dict[str, int]:
+    outermost = _outermost(django)
+    tokens: dict[str, int] = {}
+    for _, hook, *_ in django.run_on_commit:
+        if isinstance(hook, _Mark) and outermost is not None and hook.outermost is outermost:
+            tokens |= hook.tokens
+    return tokens
+
+
+def _outermost(django: Any) -> object:
+    """Return the outermost `atomic`, except those of a `TestCase`, which span several requests."""
+    blocks = (each for each in django.atomic_blocks if not getattr(each, "_from_testcase", False))
+    return next(blocks, None)
+
+
+def _ensure_table(django: Any) -> None:
+    """Create a missing table of fences on a second connection.
+
+    In the open transaction, MySQL would commit, and PostgreSQL would stop the holders of all other
+    names until the request ends.
+    """
+    db = databases.blocking(django)
+    if complete(_needs_table(db)):
+        with connect_beside_django(django.alias) as beside:
+            complete(databases.blocking(beside, begins=True).create_table_of_fences())
+
+
+async def _needs_table(db: Driver) -> bool:
+    async with db.reporting_loss(owns_transaction=False):
+        return await db.needs_table_of_fences()

@@ -1,0 +1,311 @@
+"""A block commits under its lock or not at all, and reports which."""
+
+import asyncio
+from contextlib import asynccontextmanager, closing, contextmanager
+
+import pytest
+from sqlalchemy import event
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
+
+from raftcoord.client import AlreadyHeld, AsyncClient, GuardFailed, LockLost, Malformed, Misused
+from raftcoord.contrib import sql
+from tests.cluster.harness import wait_for
+from tests.contrib.sql import sources
+from tests.contrib.sql.databases import KINDS, execute, is_async, on
+from tests.contrib.sql.locks.shop import visit
+from tests.contrib.sql.programs import (
+    SERVERS,
+    Effect,
+    Program,
+    count_rows,
+    effects,
+    finish,
+    insert,
+)
+from tests.contrib.sql.sources import cases, count_connections, each_source
+
+some_sources = pytest.mark.parametrize(
+    ("database", "make", "variant", "relays"),
+    [
+        *cases(sources.django, ""),
+        *cases(sources.connect, "", "async"),
+        *cases(sources.sessions, "", "async", kinds=["postgres"]),
+    ],
+    indirect=["database"],
+)
+
+
+@each_source
+def test_block_commits_or_rolls_back(database, make, variant, relays, raftcoord_cluster):
+    async def work(shop):
+        for action in "first", "fails", "second":
+            try:
+                async with shop.lock("bolt", "nut", wait=20) as db:
+                    connections.append(db)  # the garbage collector must not hide a leak
+                    await Program(db, variant).work(action)
+                    if action == "fails":
+                        raise KeyError(action)
+            except KeyError:
+                failures.append(action)
+
+    connections, failures = [], []
+    visit(raftcoord_cluster, database, make, variant, work)
+    assert (effects(database), failures) == (["first", "second"], ["fails"])
+    assert count_rows(database, "fences") == 2
+    if make is not sources.django and make is not sources.django_pool:  # Django keeps its own
+        wait_for(lambda: not count_connections(database), "the connections to close", 20)
+
+
+@some_sources
+def test_known_loss_rolls_back(database, make, variant, relays, raftcoord_cluster):
+    async def work(shop):
+        with pytest.raises(LockLost):
+            async with shop.lock("bolt") as db:
+                raftcoord_cluster.advance(16)
+                await Program(db, variant).work("lost")
+                reached.append("the end")
+        async with shop.lock("bolt") as db:
+            await Program(db, variant).work("next")
+
+    reached = []
+    visit(raftcoord_cluster, database, make, variant, work)
+    assert (effects(database), reached) == (["next"], ["the end"])
+
+
+@some_sources
+def test_higher_token_keeps_the_block_from_running(
+    database, make, variant, relays, raftcoord_cluster
+):
+    async def work(shop):
+        async with shop.lock("nut"):
+            pass
+        database.do(f"update {database.table('fences')} set token = token + 1000")
+        with pytest.raises(GuardFailed, match="nut"):
+            async with shop.lock("bolt", "nut"):
+                pytest.fail("the block has run")
+
+    visit(raftcoord_cluster, database, make, variant, work)
+
+
+@some_sources
+def test_outage_does_not_fail_the_block(database, make, variant, relays, raftcoord_cluster, caplog):
+    async def work(shop):
+        async with shop.lock("bolt") as db:
+            await Program(db, variant).work("sold")
+            raftcoord_cluster.stop_leading()
+        assert "release" not in caplog.text, "the block has waited for its release to fail"
+        raftcoord_cluster.lead_again()
+
+    visit(raftcoord_cluster, database, make, variant, work)
+    assert effects(database) == ["sold"]
+
+
+@pytest.mark.parametrize("variant", ["", "async"])
+@pytest.mark.parametrize("fault", ["loss", "error"])
+@on("sqlite")
+def test_fault_after_the_commit_is_not_raised(database, variant, fault, raftcoord_cluster, caplog):
+    def strike():
+        if fault == "error":
+            raise OSError("the pool is broken")
+        raftcoord_cluster.advance(16)
+
+    @contextmanager
+    def blocking():
+        yield database.connect()
+        strike()
+
+    @asynccontextmanager
+    async def asynchronous():
+        async with database.async_open() as connection:
+            yield connection
+        strike()
+
+    async def make(*_):
+        return sources.Source(asynchronous if is_async(variant) else blocking)
+
+    async def work(shop):
+        async with shop.lock("bolt") as db:
+            await Program(db, variant).work("sold")
+
+    visit(raftcoord_cluster, database, make, variant, work)
+    assert effects(database) == ["sold"]
+    assert ("the pool is broken" in caplog.text) == (fault == "error")
+
+
+@on("sqlite")
+def test_loss_before_the_fence_keeps_the_block_from_running(database, raftcoord_cluster):
+    def connect_slowly():
+        raftcoord_cluster.advance(16)
+        return database.connect()
+
+    with raftcoord_cluster.client() as client:
+        shop = sql.Database(connect_slowly)
+        with pytest.raises(LockLost), shop.lock(client, "bolt"):
+            pytest.fail("the block has run")
+        with sql.Database(database.connect).lock(client, "bolt") as db:
+            execute(db, "update raftcoord_fences set token = token + 1000")
+        with pytest.raises(LockLost), shop.lock(client, "bolt"):
+            pytest.fail("the block has run")
+
+
+@on("postgres")
+def test_failed_commit_raises(database, raftcoord_client):
+    database.do("create table effects (action text unique initially deferred)")
+    shop = sql.Database(database.connect)
+    with pytest.raises(Exception, match="duplicate key"), shop.lock(raftcoord_client, "a") as db:
+        execute(db, "insert into effects values ('same'), ('same')")
+
+
+@some_sources
+def test_block_must_not_commit(database, make, variant, relays, raftcoord_cluster):
+    async def work(shop):
+        with pytest.raises(Exception, match=r"(?i)do not commit|forbidden"):
+            async with shop.lock("bolt") as db:
+                if hasattr(db, "commit"):
+                    await finish(db.commit())
+                else:
+                    await db.execute("commit")
+
+    visit(raftcoord_cluster, database, make, variant, work)
+
+
+@on(*SERVERS)
+@pytest.mark.usefixtures("tables")
+def test_several_names_see_the_commit_that_they_waited_for(database, raftcoord_client, rivals):
+    def read(db):
+        with sql.Database(lambda: db).lock(raftcoord_client, "bolt", "nut"):
+            return execute(db, "select action from effects")
+
+    former = database.connect()
+    sql.setup(former)
+    sql.fence(former, name="nut", token=0, kind="lock")
+    execute(former, insert("former"))
+    reading = rivals.start(read)
+    former.commit()
+    assert reading.result() == [("former",)]
+
+
+@on(*SERVERS)
+def test_table_of_fences_is_committed_before_the_first_block(database, raftcoord_client):
+    with sql.Database(database.connect).lock(raftcoord_client, "bolt"):
+        assert count_rows(database, "fences") == 0
+
+
+@pytest.mark.parametrize(
+    ("database", "query", "expected"),
+    [
+        ("postgres", "show idle_in_transaction_session_timeout", "12s"),
+        ("mysql", "select @@wait_timeout", 12),
+    ],
+    indirect=["database"],
+)
+def test_database_ends_a_pause_of_four_ttls(database, query, expected, raftcoord_client):
+    with sql.Database(database.connect).lock(raftcoord_client, "bolt", ttl=3) as db:
+        assert execute(db, query) == [(expected,)]
+
+
+@on(*KINDS)
+def test_cancellation_rolls_back_and_releases(database, raftcoord_cluster):
+    async def work(shop):
+        async def hold():
+            async with shop.lock("bolt") as db:
+                await Program(db, "async").work("cancelled")
+                has_written.set()
+                await asyncio.Event().wait()
+
+        has_written = asyncio.Event()
+        holder = asyncio.create_task(hold())
+        await has_written.wait()
+        holder.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await holder
+        async with shop.lock("bolt") as db:
+            await Program(db, "async").work("next")
+
+    visit(raftcoord_cluster, database, sources.scoped, "async", work)
+    assert effects(database) == ["next"]
+
+
+@on("sqlite")
+def test_nested_block_of_the_same_name_is_rejected(database, raftcoord_client):
+    shop = sql.Database(database.connect)
+    with shop.lock(raftcoord_client, "bolt"), pytest.raises(AlreadyHeld):
+        shop.lock(raftcoord_client, "bolt").__enter__()
+
+
+@on("sqlite")
+@pytest.mark.usefixtures("tables")
+def test_session_runs_its_listeners_and_keeps_its_objects(database, raftcoord_client):
+    seen = []
+    maker = sessionmaker(database.engine())
+    event.listen(maker, "after_commit", lambda _: seen.append(effects(database)))
+    with sql.Database(maker).lock(raftcoord_client, "bolt") as session:
+        session.add(effect := Effect(action="sold"))
+    assert (seen, effect.action) == ([["sold"]], "sold")
+
+
+@on("postgres")
+@pytest.mark.usefixtures("tables")
+def test_scoped_session_stays_usable(database, raftcoord_client):
+    scoped = scoped_session(sessionmaker(database.engine()))
+    shop = sql.Database(scoped)
+    with closing(scoped()) as session:
+        session.add(effect := Effect(action="before"))
+        session.flush()
+        with pytest.raises(Misused, match="commit"), shop.lock(raftcoord_client, "bolt"):
+            pass
+        session.commit()
+        with pytest.raises(KeyError), shop.lock(raftcoord_client, "bolt"):
+            raise KeyError
+        assert not session.in_transaction()
+        with shop.lock(raftcoord_client, "bolt"):
+            session.add(Effect(action="inside"))
+        effect.action = "after"
+        session.commit()
+    assert effects(database) == ["after", "inside"]
+
+
+@on("postgres")
+def test_scoped_session_rereads_its_objects(database, raftcoord_client):
+    class Base(DeclarativeBase):
+        pass
+
+    class Part(Base):
+        __tablename__ = "parts"
+        id: Mapped[int] = mapped_column(primary_key=True)
+        pieces: Mapped[int]
+
+    database.do("create table parts as select 1 as id, 5 as pieces")
+    scoped = scoped_session(sessionmaker(database.engine(), expire_on_commit=False))
+    with closing(scoped()) as session:
+        part = session.get(Part, 1)
+        session.commit()
+        database.do("update parts set pieces = 4")
+        with sql.Database(scoped).lock(raftcoord_client, "bolt"):
+            assert part.pieces == 4
+
+
+@pytest.mark.parametrize("options", [{"mode": "shared"}, {"limit": 2}, {"reentrant": True}])
+def test_unsuitable_option_is_rejected(raftcoord_client, options):
+    with pytest.raises(Malformed, match="omit"):
+        sql.Database("default").lock(raftcoord_client, "bolt", **options)
+
+
+def test_block_is_no_decorator(raftcoord_client):
+    assert not callable(sql.Database("default").lock(raftcoord_client, "bolt"))
+
+
+@on("sqlite")
+def test_wrong_client_is_rejected(database, raftcoord_cluster, raftcoord_client):
+    async def main():
+        async with AsyncClient(raftcoord_cluster.address) as client:
+            with pytest.raises(Malformed, match="use a Client and `with`"):
+                sql.Database("default").lock(client, "bolt")
+            with pytest.raises(Malformed, match="use a Client and `with`"):
+                await sql.Database(database.connect).lock(client, "bolt").__aenter__()
+
+    asyncio.run(main())
+    with pytest.raises(Malformed, match="must be a Client"):
+        sql.Database("default").lock("bolt")
+    with pytest.raises(Malformed, match="use an AsyncClient"):
+        sql.Database(database.async_open).lock(raftcoord_client, "bolt").__enter__()
