@@ -15,7 +15,7 @@ import logging
 import math
 import os
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar, runtime_checkable
@@ -212,6 +212,12 @@ class Lease:
             if not self._resources:
                 self._idle_since = now()
 
+    def drop(self, resource: object, reason: str) -> None:
+        """Detach a resource and report it as lost, although the lease goes on."""
+        on_lost, _ = self._resources.get(resource, (ignore_loss, 0))
+        self.detach(resource)
+        _report_loss(on_lost, reason)
+
     def resources(self) -> tuple[object, ...]:
         """Return all attached resources."""
         with self._lock:
@@ -256,10 +262,14 @@ class Lease:
         if stall and resources and self.logs_stall:
             _log.warning("session %d has expired: %s", self.id, stall)
         for on_lost, _ in resources.values():
-            try:
-                on_lost(reason)
-            except Exception:  # noqa: BLE001  # still notify the other resources
-                _log.exception("the callback of a lost resource failed")
+            _report_loss(on_lost, reason)
+
+
+def _report_loss(on_lost: OnLost, reason: str) -> None:
+    try:
+        on_lost(reason)
+    except Exception:  # noqa: BLE001  # still notify the other resources
+        _log.exception("the callback of a lost resource failed")
 
 
 def _attempt_timeout(lease: Lease) -> float:
@@ -286,7 +296,7 @@ class LeaseManager:
             if their resources exclude no other client.
 
     Attributes:
-        is_closed: whether renewals have stopped for good.
+        is_closed: whether it opens no more sessions.
         closes_ended: whether to close a session as soon as the client counts it as ended.
         is_wanted: returns whether user code can still release its resources. If not, renewal stops.
         check_holders: starts a check for resources of a session whose holder is gone.
@@ -314,7 +324,7 @@ class LeaseManager:
         self._by_ttl: dict[float, list[Lease]] = {}
         self._opening: dict[float, asyncio.Task[None]] = {}
         self._renewers: dict[Lease, asyncio.Task[None]] = {}
-        self._attempts: dict[asyncio.Task[bool], None] = {}  # ordered, for the simulation
+        self._attempts: dict[asyncio.Task[bool], Lease] = {}
         self.is_closed = False
         self._verifying: dict[Lease, asyncio.Task[None]] = {}
 
@@ -409,7 +419,7 @@ class LeaseManager:
             _log.warning(text, lease.id, lease.stall_reason() or lease.overdue_reason())
         timeout = min(left, _attempt_timeout(lease))
         attempt = asyncio.get_running_loop().create_task(self._attempt(lease, sent, timeout))
-        self._attempts[attempt] = None
+        self._attempts[attempt] = lease
         attempt.add_done_callback(self._attempts.pop)
         await asyncio.wait([attempt], timeout=timeout)
         if not attempt.done():
@@ -521,14 +531,24 @@ class LeaseManager:
                     return
             await asyncio.sleep(RETRY_DELAY)
 
-    async def close(self) -> None:
-        """End all sessions, and with them everything that the client holds."""
-        await asyncio.gather(*(self._close(lease) for lease in self.stop_renewing()))
+    async def close(self, spared: Collection[Lease] = ()) -> None:
+        """End all sessions except `spared`, and with them everything that they hold."""
+        await asyncio.gather(*(self._close(lease) for lease in self.stop_renewing(spared)))
 
-    def stop_renewing(self) -> list[Lease]:
-        """Let all sessions expire, and open no more. Return their leases."""
+    def stop_renewing(self, spared: Collection[Lease] = ()) -> list[Lease]:
+        """Let all sessions except `spared` expire, and open no more. Return their leases."""
         self.is_closed = True
-        tasks = (*self._renewers.values(), *self._opening.values(), *self._verifying.values())
-        for task in (*tasks, *self._attempts):
+        stopped = {lease: task for lease, task in self._renewers.items() if lease not in spared}
+        attempts = [task for task, lease in self._attempts.items() if lease not in spared]
+        tasks = (*stopped.values(), *self._opening.values(), *self._verifying.values())
+        for task in (*tasks, *attempts):
             task.cancel()
-        return list(self._renewers)
+        return list(stopped)
+
+    def resume(self, leases: Iterable[Lease], connection: ClusterConnection) -> None:
+        """Renew the sessions that `close` has spared on a new connection."""
+        self._connection = connection
+        for lease in leases:
+            if lease.end_reason is None:
+                self._renewers[lease].cancel()
+                self._renewers[lease] = asyncio.create_task(self._keep_alive(lease))

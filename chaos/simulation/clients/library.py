@@ -15,7 +15,7 @@ from chaos.simulation.runtime.hosts import IN_BACKGROUND
 from chaos.simulation.runtime.network import ADDRESS
 from raftcoord.client import AsyncClient
 from raftcoord.client.runtime import exits
-from raftcoord.client.runtime.background import Background, Job
+from raftcoord.client.runtime.background import Background, Job, keep
 from raftcoord.client.runtime.environment import Environment
 
 
@@ -35,6 +35,7 @@ class _SharedLoop(Background):
 
     def _stop_loop(self, loop: asyncio.AbstractEventLoop) -> None:
         """Leave the remaining tasks to the end of the host."""
+        keep(loop.create_task(self._do_last_work()))
 
 
 class _PlainConnector(Connector):

@@ -84,8 +84,6 @@ class AsyncElection(Handle):
                     result, is_done = ensure_finished(work, result), True
                 return result
             except Exception as error:
-                if is_done and elections.is_resigning_later(error):
-                    return result
                 if term is None or not elections.should_run_again(
                     term, error, is_lost=term.lost.is_set(), is_done=is_done
                 ):

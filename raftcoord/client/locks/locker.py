@@ -14,13 +14,12 @@ from functools import partial
 from typing import Final
 from urllib.parse import quote
 
-from raftcoord.client.errors import Unavailable
 from raftcoord.client.leases import LeaseManager, ignore_loss
 from raftcoord.client.locks.acquire import Acquire, FirstRequest
 from raftcoord.client.locks.orphans import remove_abandoned
 from raftcoord.client.locks.owners import OwnerNames
 from raftcoord.client.locks.registry import HeldLock, LockRegistry
-from raftcoord.client.locks.release import path_of, release
+from raftcoord.client.locks.release import is_outage, path_of, release
 from raftcoord.client.locks.sweeper import Sweeper
 from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime.clock import now
@@ -249,7 +248,7 @@ class Locker:
             claimed = self.registry.pass_claim(owner, paths, claimant)
             self.sweeper.retry_release(held, claimed=claimed)
             # The holder of a lost lock must learn of the loss, rather than of the outage.
-            if was_held or not isinstance(error, Unavailable | OutcomeUnknown):
+            if was_held or not is_outage(error):
                 raise
         return was_held
 

@@ -200,6 +200,11 @@ class LockRegistry:
             self._claims.update(claims)
             return bool(claims)
 
+    def claimed(self) -> list[Key]:
+        """Return the owner and path of each claim."""
+        with self._lock:
+            return list(self._claims)
+
     def has_only(self, owner: str, claimant: object) -> bool:
         """Return whether the owner holds no lock, and no other call is acquiring one for it."""
         with self._lock:

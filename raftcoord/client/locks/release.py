@@ -15,6 +15,7 @@ from raftcoord.client.transport.retries import Backoff, is_transient, requested_
 from raftcoord.client.transport.stream import CONNECT_TIMEOUT, SentRequest
 from raftcoord.errors import (
     AlreadyHeld,
+    ClusterError,
     NotHolder,
     OutcomeUnknown,
     RaftcoordError,
@@ -36,6 +37,11 @@ def path_of(kind: str, name: str, verb: str) -> str:
 @lru_cache(1_024)
 def _quoted(name: str) -> str:
     return quote(name, safe="")
+
+
+def is_outage(error: BaseException) -> bool:
+    """Return whether a release has failed because of the cluster, rather than the caller."""
+    return isinstance(error, ClusterError | OutcomeUnknown)
 
 
 def holder_fields(held: HeldLock) -> dict[str, Any]:

@@ -24,7 +24,7 @@ class Environment:
 
     def new_background(self) -> Background:
         """Create the loop in which a client renews its leases and cleans up."""
-        return Background()
+        return Background(on_first_job=exits.note_use)
 
     def new_connector(self) -> aiohttp.BaseConnector:
         """Create the source of a client's sockets in the running loop."""

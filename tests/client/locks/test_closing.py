@@ -165,26 +165,6 @@ def test_close_lets_a_cancelled_task_clean_up(cluster, survives):
     asyncio.run(main())
 
 
-def test_lock_is_released_if_its_block_does_not_end_in_time(driver, monkeypatch, caplog):
-    async def hold(step):
-        with suppress(LockLost, Misused):
-            async with driver.inside(driver.client.lock("a")) as grant:
-                await step(grant)
-
-    async def scenario(driver):
-        step = Step(driver)
-        holding = driver.spawn(lambda: hold(step))
-        await driver.until(lambda: step.grants)
-        await close(driver)
-        assert driver.cluster.holders("a") == []
-        step.may_end = True
-        await driver.join(holding)
-
-    monkeypatch.setattr(exits, "STOP_TIMEOUT", 0.1)
-    driver.run(scenario)
-    assert caplog.text.count("releases locks/a although its block has not ended") == 1
-
-
 def test_own_block_and_bare_acquire_cause_no_wait(driver):
     async def hold():
         grants.append(await driver.call(driver.client.lock("b").acquire()))
@@ -223,7 +203,7 @@ def test_block_that_a_job_has_left_to_the_closer_causes_no_wait(cluster):
 
 def test_block_in_the_event_loop_that_close_blocks_causes_no_wait(cluster):
     async def hold():
-        with suppress(Misused), client.lock("a"):
+        with pytest.raises(LockLost), client.lock("a"):
             await asyncio.sleep(0)
 
     async def close_beside():

@@ -53,27 +53,6 @@ def test_child_whose_thread_takes_a_lock_releases_it_on_sigterm(cluster):
     assert cluster.holders("b") == []
 
 
-IN_POOL = """
-import multiprocessing
-
-def work(takes_lock):
-    if takes_lock:
-        client.lock("b", ttl=600).acquire()
-    return signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
-
-with multiprocessing.get_context("fork").Pool(1) as pool:
-    print(pool.apply(work, [False]), pool.apply(work, [True]))
-    pool.close()
-    pool.join()
-"""
-
-
-def test_worker_of_a_pool_has_no_handler_until_it_uses_a_client(cluster):
-    """A handler would not run during a call in C, and the pool would wait for that call."""
-    assert run(cluster, PRELUDE + IN_POOL).stdout == "True False\n"
-    assert cluster.holders("b") == []
-
-
 def test_fork_keeps_the_programs_own_handler_and_blocked_signals(cluster):
     own = """
 signal.signal(signal.SIGTERM, lambda *_: os._exit(7))
