@@ -13,7 +13,9 @@ import psycopg
 import pytest
 
 from raftcoord.client import GuardFailed, LockLost, LockTimeout, OutcomeUnknown, Unavailable
+from raftcoord.client.locks.grants import BaseLock
 from raftcoord.contrib import sql
+from raftcoord.contrib.postgres.drivers.base import Postgres
 
 RECIPE = os.environ["RECIPE"]
 PIECES = 100
@@ -85,6 +87,7 @@ def part():
     """Provide the name of a new part, and with it a new lock."""
     name = secrets.token_hex(4)
     with psycopg.connect("dbname=shop") as db:
+        sql.setup(db)  # the commit that creates a table would take an `Interruption`
         db.execute("insert into parts values (%s, %s)", [name, PIECES])
     return name
 
@@ -103,33 +106,45 @@ class Interruption:
         self._fault = fault
         self._is_noticed = is_noticed
         self._grant = None
-        real_fence, real_commit = sql.fence, psycopg.Connection.commit
-        real_async_fence, real_async_commit = sql.async_fence, psycopg.AsyncConnection.commit
+        real_track, real_store = BaseLock._track, Postgres._store_token
+        real_commit, real_async_commit = psycopg.Connection.commit, psycopg.AsyncConnection.commit
+        real_end, real_async_end = psycopg.Transaction.__exit__, psycopg.AsyncTransaction.__aexit__
 
-        def fence(connection, grant):
-            self._grant = grant
-            self._reach("before the fence")
-            real_fence(connection, grant)
+        def track(lock, grant, **options):
+            self._grant = self._grant or grant
+            real_track(lock, grant, **options)
 
-        def commit(connection):
-            self._reach("before the commit")
-            real_commit(connection)
-            self._reach("after the commit")
+        async def store(db, *arguments):
+            if db.is_async:
+                await self._async_reach("before the fence")
+            else:
+                self._reach("before the fence")
+            await real_store(db, *arguments)
 
-        async def async_fence(connection, grant):
-            self._grant = grant
-            await self._async_reach("before the fence")
-            await real_async_fence(connection, grant)
+        def committing(real):
+            def commit(*arguments):
+                self._reach("before the commit")
+                result = real(*arguments)
+                self._reach("after the commit")
+                return result
 
-        async def async_commit(connection):
-            await self._async_reach("before the commit")
-            await real_async_commit(connection)
-            await self._async_reach("after the commit")
+            return commit
 
-        monkeypatch.setattr(sql, "fence", fence)
-        monkeypatch.setattr(sql, "async_fence", async_fence)
-        monkeypatch.setattr(psycopg.Connection, "commit", commit)
-        monkeypatch.setattr(psycopg.AsyncConnection, "commit", async_commit)
+        def async_committing(real):
+            async def commit(*arguments):
+                await self._async_reach("before the commit")
+                result = await real(*arguments)
+                await self._async_reach("after the commit")
+                return result
+
+            return commit
+
+        monkeypatch.setattr(BaseLock, "_track", track)
+        monkeypatch.setattr(Postgres, "_store_token", store)
+        monkeypatch.setattr(psycopg.Connection, "commit", committing(real_commit))
+        monkeypatch.setattr(psycopg.Transaction, "__exit__", committing(real_end))
+        monkeypatch.setattr(psycopg.AsyncConnection, "commit", async_committing(real_async_commit))
+        monkeypatch.setattr(psycopg.AsyncTransaction, "__aexit__", async_committing(real_async_end))
 
     def _strike(self, moment):
         """Inject the fault if it is due. Return whether the client must now notice a loss."""
@@ -196,23 +211,24 @@ def test_token_below_the_databases_is_not_hidden(post, part):
 
 
 def test_overtaken_request_takes_nothing(post, part, raftcoord_cluster, monkeypatch):
-    fence = sql.fence
-
     def overtake():
         raftcoord_cluster.end_sessions()
         with raftcoord_cluster.client() as other, other.lock(f"parts/{part}") as grant:
             with psycopg.connect("dbname=shop") as db:
-                fence(db, grant)
+                sql.fence(db, grant)
 
     Interruption(monkeypatch, "before the fence", overtake, is_noticed=True)
-    with pytest.raises(GuardFailed):
-        post(part)
-    assert taken(part) == 0
+    assert_rejected(post, part, LockLost, 503)
     assert post(part) == (200, {"pieces": PIECES - 1})
 
 
+def test_known_loss_takes_nothing(post, part, raftcoord_cluster, monkeypatch):
+    Interruption(monkeypatch, "before the fence", raftcoord_cluster.end_sessions, is_noticed=True)
+    assert_rejected(post, part, LockLost, 503)
+
+
 @pytest.mark.parametrize("is_noticed", [False, True])
-@pytest.mark.parametrize("moment", ["before the fence", "before the commit", "after the commit"])
+@pytest.mark.parametrize("moment", ["before the commit", "after the commit"])
 def test_commit_counts_despite_a_lost_lock(
     post, part, raftcoord_cluster, monkeypatch, moment, is_noticed
 ):

@@ -2,6 +2,7 @@
 
 - `blocks`: the course of a block, from the acquire to the release.
 - `atomic`: the block inside a transaction of Django.
+- `losses`: reports a known loss of the lock.
 - `sessions`: ends a SQLAlchemy session's own transaction after the block.
 """
 

@@ -21,9 +21,10 @@ from raftcoord.client import Grant, Lock, Unavailable
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.fences import fence
+from raftcoord.contrib.sql.locks.losses import ensure_kept, explaining_fence
 from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.contrib.sql.sources import Source, connect_beside_django
-from raftcoord.errors import GuardFailed, OutcomeUnknown
+from raftcoord.errors import OutcomeUnknown
 
 LockOf = Callable[[Sequence[str]], Lock]
 """Returns the lock of some names, with the block's options."""
@@ -67,17 +68,13 @@ def joined(django: Any, names: Sequence[str], lock_of: LockOf) -> Iterator[None]
     _ensure_table(django)
     with lock_of(missing) as grant:
         # The fence outlasts a failed block, because MySQL keeps its row locked in any case.
-        try:
-            with _savepoint(django):
-                fence(django, grant)
-        except GuardFailed:
-            grant.ensure_held()
-            raise
+        with explaining_fence(grant), _savepoint(django):
+            fence(django, grant)
         mark(django, grant)
         with _savepoint(django):
             mark(django, grant)  # in a `TestCase`, this savepoint can be the outermost
             yield
-            grant.ensure_held()
+            ensure_kept(grant)
         # The work is kept, so neither a loss nor an outage may raise now.
         with suppress(Unavailable, OutcomeUnknown):
             grant.release()

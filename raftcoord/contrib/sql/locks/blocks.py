@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
+    AsyncExitStack,
     asynccontextmanager,
     contextmanager,
     nullcontext,
@@ -27,13 +28,14 @@ from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import entered, scope
 from raftcoord.contrib.sql.fences import _parse
 from raftcoord.contrib.sql.locks import atomic, sessions
+from raftcoord.contrib.sql.locks.losses import ensure_kept, explaining_fence
 from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.contrib.sql.orms import stale_objects
 from raftcoord.contrib.sql.orms.state import check_autocommit
 from raftcoord.contrib.sql.orms.wrappers import is_django, kind_of
 from raftcoord.contrib.sql.rounds import fenced
 from raftcoord.contrib.sql.sources import Source, async_connected, connected
-from raftcoord.errors import GuardFailed, Malformed, RaftcoordError
+from raftcoord.errors import Malformed, RaftcoordError
 
 TTLS_OF_SILENCE: Final = 4
 """The database ends a statement or a pause after so many TTLs, to free a frozen holder's fence."""
@@ -193,15 +195,11 @@ async def _transaction(db: Driver, grant: BaseGrant, commit: _Commit) -> AsyncIt
     db.fence_wait = limit
     db.ends_itself = _ENDS_ITSELF
     fences = _parse(grant, None, None, "other")
-    has_begun = False
-    try:
-        async with fenced(db, fences, limit, writes=True, on_commit=commit.record):
-            has_begun = True
-            grant.ensure_held()
-            await stale_objects.after_fence(db)
-            yield
-            grant.ensure_held()
-    except GuardFailed:
-        if not has_begun:
-            grant.ensure_held()
-        raise
+    async with AsyncExitStack() as stack:
+        with explaining_fence(grant):
+            transaction = fenced(db, fences, limit, writes=True, on_commit=commit.record)
+            await stack.enter_async_context(transaction)
+        ensure_kept(grant)
+        await stale_objects.after_fence(db)
+        yield
+        ensure_kept(grant)

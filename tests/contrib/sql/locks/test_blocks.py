@@ -1,6 +1,8 @@
 """A block commits under its lock or not at all, and reports which."""
 
 import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, contextmanager
 
 import pytest
@@ -146,6 +148,26 @@ def test_loss_before_the_fence_keeps_the_block_from_running(database, raftcoord_
             execute(db, "update raftcoord_fences set token = token + 1000")
         with pytest.raises(LockLost), shop.lock(client, "bolt"):
             pytest.fail("the block has run")
+
+
+@pytest.mark.parametrize("variant", ["", "async"])
+@on("sqlite")
+def test_closing_client_lets_the_block_commit(database, variant, raftcoord_cluster):
+    async def work(shop):
+        is_told = asyncio.Event() if variant else threading.Event()
+        async with shop.lock("bolt", on_lost=lambda _: is_told.set()) as db:
+            if variant:
+                closing = asyncio.create_task(shop.client.close())
+            else:
+                closing = threads.submit(shop.client.close)
+            await finish(is_told.wait())
+            await Program(db, variant).work("sold")
+            assert not closing.done()
+        await finish(closing if variant else closing.result())
+
+    with ThreadPoolExecutor(1) as threads:
+        visit(raftcoord_cluster, database, sources.connect, variant, work)
+    assert effects(database) == ["sold"]
 
 
 @on("postgres")
