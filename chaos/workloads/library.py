@@ -84,11 +84,11 @@ class Library(Workload):
 
     async def _lock(self) -> None:
         agent, peer = self.agent, AgentPeer(self.agent)
-        lock = LockRetries(peer, agent.random.choice(LOCKS), peer.value(), TIMEOUT)
-        await lock.acquire(agent.random.choice(EXPIRES))
+        lock = LockRetries(peer, agent.random.choice(LOCKS), TIMEOUT)
+        grant = await lock.acquire(agent.random.choice(EXPIRES))
         await agent.pause(agent.random.uniform(0, LONGEST_HOLD))
         try:
-            await lock.release()
+            await lock.release(grant)
         except NotHolder:
             return
 

@@ -9,6 +9,8 @@ from urllib.parse import parse_qsl, quote
 
 from raftcoord.commands import (
     Granted,
+    Refreshed,
+    RefreshLock,
     SimpleAnswer,
     SimpleBounds,
     SimpleCommit,
@@ -62,24 +64,26 @@ _TRANSACTION = Body(_Transaction)
 
 
 class _Lock(queries.Query):
-    """An acquire or release of the simple protocol.
+    """An acquire, renewal or release of the simple protocol.
 
     Attributes:
         key: the name of the lock.
         expire: seconds until the lock expires, at most 86,400. 0 releases it.
         value: a text that identifies the holder. A release needs the value of the acquire.
+        token: renews the grant with this token and `value`, instead of acquiring the lock.
     """
 
     key: Annotated[str, queries.NAME]
     expire: Annotated[int, queries.Parameter(lambda _, text: _expire(text), allowed=_EXPIRE)]
     value: Annotated[str, queries.Parameter(fields.text, allowed=_TEXT)]
+    token: Annotated[int | None, queries.integer(1)] = None
 
 
 _LOCK = queries.parser_of(_Lock)
 
 
 async def lock(context: AppContext, request: Request) -> Response:
-    """Acquire a lock for `expire` seconds, or release it with `expire=0` and the same value."""
+    """Acquire or renew a lock for `expire` seconds, or release it with `expire=0`."""
     resource = "/v1/locks"
     try:
         # Parsed one by one, because an error names the lock as soon as the key is valid.
@@ -87,13 +91,24 @@ async def lock(context: AppContext, request: Request) -> Response:
         key = _LOCK.value(texts, "key")
         resource = f"/v1/locks/{quote(key, safe='')}"
         expire, value = _LOCK.value(texts, "expire"), _LOCK.value(texts, "value")
-        if expire:
-            result = await submit(context, request, SimpleLock(key, expire, value))
-        else:
-            result = await submit(context, request, SimpleUnlock(key, value))
+        token = _LOCK.value(texts, "token") if "token" in texts else None
+        result = await submit(context, request, _lock_command(key, expire, value, token))
     except RaftcoordError as error:
         return problem(error, headers=NO_STORE, resource=resource)
     return _lock_response(key, result, resource)
+
+
+def _lock_command(
+    key: str, expire: int, value: str, token: int | None
+) -> SimpleLock | SimpleUnlock | RefreshLock:
+    """Choose the command that the combination of parameters stands for."""
+    if token is None:
+        return SimpleLock(key, expire, value) if expire else SimpleUnlock(key, value)
+    if not expire:
+        text = "token is allowed only in a renewal; omit it in a release"
+        raise Malformed(text, field="token", allowed="with expire above 0")
+    # Not left to /v1, which a proxy may hide, and which a request without a credential cannot use.
+    return RefreshLock(key, value, token, ttl=expire)
 
 
 def _lock_response(key: str, result: CommandResult, resource: str) -> Response:
@@ -101,7 +116,7 @@ def _lock_response(key: str, result: CommandResult, resource: str) -> Response:
     if isinstance(reply, RaftcoordError):
         return problem(reply, result.revision, headers=headers, resource=resource)
     payload: dict[str, Any] = {"key": key, "state": "free", "resource": resource}
-    if isinstance(reply, Granted):
+    if isinstance(reply, Granted | Refreshed):
         payload["state"] = "locked"
         payload["token"] = reply.token
         payload["expires_in"] = seconds(reply.expires_in)
@@ -210,8 +225,11 @@ def _resource(number: int | None) -> str:
     return "/v1/transactions" if number is None else f"/v1/transactions/{number}"
 
 
-def _releases(request: Request) -> bool:
-    given = [one for one in request.query_string.split("&", 3) if one.startswith("expire=")]
+def _releases_or_renews(request: Request) -> bool:
+    parameters = request.query_string.split("&", len(_LOCK.parameters))
+    if any(one.startswith("token=") for one in parameters):
+        return True
+    given = [one for one in parameters if one.startswith("expire=")]
     with suppress(RaftcoordError):
         return bool(given) and not _expire(given[0].removeprefix("expire="))
     return False
@@ -236,7 +254,7 @@ ROUTES = declare.group(
         locks.SimpleLock,
         query=_LOCK,
         head=False,
-        priority=_releases,
+        priority=_releases_or_renews,
     ),
     Route(
         "POST",

@@ -117,6 +117,7 @@ def test_addresses_map_to_rate_limit_keys(address: str, found: str) -> None:
         ("GET", "/lock?key=k&expire=0&value=v", True),
         ("GET", "/lock?key=k&value=v&expire=0", True),
         ("GET", "/lock?key=k&expire=0.5&value=v", False),
+        ("GET", "/lock?key=k&expire=0.5&value=v&token=1", True),
         ("POST", "/v1/locks/a/acquire", False),
         ("POST", "/v1/sessions", False),
         ("GET", "/v1/watch", False),
