@@ -125,3 +125,16 @@ async def test_the_budget_cannot_be_set_below_its_level(
         problem = (await server.post("/v1/budget", {"memory": "2GiB"})).json()
         assert problem["type"] == "upgrade-unfinished"
         assert not (await server.get("/v1/budget")).json()["enforced"]
+
+
+@in_loop
+async def test_a_slot_is_not_kept_for_less_than_its_period_below_level_10(
+    server: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftcoord.server.handling.submit.LEVEL_WAIT", 0.01)
+    month, body = "/v1/once/n/2027-01", {"owner": "w"}
+    async with served(server=server):
+        server.node.append(features(LEVELS).raising(9))
+        assert (await server.post(month, body)).json()["type"] == "upgrade-unfinished"
+        assert (await server.post(month, body | {"retention": 30 * 86_400})).status == 200
+        assert (await server.post("/v1/once/n/2027-W05", body)).json()["retention"] == 8 * 86_400

@@ -6,9 +6,11 @@ from typing import Any
 import pytest
 
 from raftcoord.commands import LockBounds
+from raftcoord.machine.store.expiries import MAX_ROUNDING
 from tests.server.harness import in_loop, served
 
 PATH = "/v1/once/report/2026-11-24T08:00"
+DAY = 86_400
 
 
 @in_loop
@@ -84,6 +86,28 @@ async def test_a_slot_is_read_listed_and_forgotten() -> None:
 
 
 @in_loop
+async def test_default_retention_outlasts_the_period_in_the_name() -> None:
+    hours = {"2027-01-31": 26, "2027-W05": 8 * 24, "eu:2027-01": 32 * 24, "2027-Q1": 93 * 24}
+    undated = ("disk-full", "202701", "2027", "2027-13", "12027-01", "2027-01-31T08", "2027-Q5")
+    async with served() as server:
+        for slot, expected in (hours | dict.fromkeys(undated, 24)).items():
+            reply = await server.post(f"/v1/once/n/{slot}", {"owner": "w"})
+            assert reply.json()["retention"] == expected * 3_600, slot
+
+
+@pytest.mark.parametrize("days", [1, 400])
+@in_loop
+async def test_explicit_retention_overrides_the_period(days: int) -> None:
+    path = "/v1/once/n/2027-01"
+    async with served() as server:
+        await server.post(path, {"owner": "w1", "retention": days * DAY})
+        server.node.advance(days * DAY * 1_000 - 1)
+        assert (await server.post(path, {"owner": "w2"})).status == 409
+        server.node.advance(MAX_ROUNDING)
+        assert (await server.post(path, {"owner": "w2"})).status == 200
+
+
+@in_loop
 async def test_slots_are_bounded_and_none_is_forgotten_early(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -104,7 +128,7 @@ async def test_slots_are_bounded_and_none_is_forgotten_early(
     [
         (PATH, {}, "owner", None),
         (PATH, {"owner": "w", "retention": 0}, "retention", 0.001),
-        (PATH, {"owner": "w", "retention": 2_592_001}, "retention", 2_592_000),
+        (PATH, {"owner": "w", "retention": 34_560_001}, "retention", 34_560_000),
         (PATH, {"owner": "w", "meta": {"x": "x" * 4_096}}, "meta", 4_096),
         (PATH, {"owner": "w", "ttl": 1}, "ttl", None),
         ("/v1/once/report/%09", {"owner": "w"}, "slot", None),
