@@ -74,13 +74,17 @@ def schedule_prefix(name: object) -> str:
     raise Malformed(text, field="name", allowed=allowed)
 
 
-def job_key(prefix: str, job: str) -> str:
-    """Return a valid and distinct key for any job. Celery's names can include task arguments."""
+def job_key(prefix: str, job: str, size: int = KEY_BYTES) -> str:
+    """Return a valid and distinct key for any job. Celery's names can include task arguments.
+
+    Args:
+        size: most bytes of the result.
+    """
     key = prefix + _ESCAPED.sub(lambda found: quote(found[0], errors="surrogatepass"), job)
-    if len(encoded := key.encode()) <= KEY_BYTES:
+    if len(encoded := key.encode()) <= size:
         return key
     suffix = f"%%{hashlib.sha256(encoded).hexdigest()}"
-    return encoded[: KEY_BYTES - len(suffix)].decode(errors="ignore") + suffix
+    return encoded[: size - len(suffix)].decode(errors="ignore") + suffix
 
 
 def mark_removed_jobs(client: Client, prefix: str, jobs: Iterable[str]) -> None:

@@ -290,7 +290,7 @@ def test_the_program_of_rq(environment: Environment, raftcoord_cluster: MemoryCl
     environment.run("-c", RQ)
 
 
-@pytest.mark.parametrize("module", ["cases", "wait_cases", "django_cases"])
+@pytest.mark.parametrize("module", ["cases", "wait_cases", "executor_cases", "django_cases"])
 def test_cases_of_the_schedulers(environment: Environment, module: str) -> None:
     cases = environment.folder / f"test_{module}.py"
     cases.write_text((ROOT / f"tests/contrib/schedules/{module}.py").read_text())
