@@ -53,6 +53,8 @@ CHECK_INTERVAL: Final = 5.0
 """Most seconds between two checks whether a session is still needed."""
 MIN_STALL: Final = 0.05
 """Seconds by which the background thread must be late to count as stalled."""
+CLOSED: Final = "the client closed its session"
+"""The reason of the loss that the resources of a closed session get."""
 
 _log = logging.getLogger("raftcoord.client")
 T = TypeVar("T")
@@ -403,7 +405,7 @@ class LeaseManager:
         self._forget(lease)
         # After an outage the session still exists, and other clients would wait a TTL for it.
         if self.closes_ended:
-            lease.end("the client closed its session")
+            lease.end(CLOSED)
             await self.close_after_outage(lease.id)
         del self._renewers[lease]
 
@@ -504,7 +506,7 @@ class LeaseManager:
             self._by_ttl.pop(ttl, None)
 
     async def _close(self, lease: Lease) -> None:
-        lease.end("the client closed its session")
+        lease.end(CLOSED)
         await self.close_session(lease.id)
 
     async def close_session(self, number: int) -> None:

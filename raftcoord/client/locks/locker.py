@@ -248,6 +248,7 @@ class Locker:
             claimed = self.registry.pass_claim(owner, paths, claimant)
             self.sweeper.retry_release(held, claimed=claimed)
             # The holder of a lost lock must learn of the loss, rather than of the outage.
+            was_held = was_held and not held.is_partly_lost
             if was_held or not is_outage(error):
                 raise
         return was_held

@@ -31,9 +31,11 @@ class HeldLock:
         lost: reason why the lock was lost, or None.
         client: set while no caller waits for the release. The exit of the process would not wait
             for a client that has been garbage-collected.
+        is_partly_lost: whether a release has shown that one of several locks was lost.
     """
 
     client: object = None
+    is_partly_lost = False
 
     def __init__(
         self,

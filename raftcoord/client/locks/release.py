@@ -70,6 +70,7 @@ async def release(
     except SessionGone as error:
         return error.repeated
     except NotHolder as error:  # the request is all-or-nothing, so the others may still be held
+        held.is_partly_lost = not error.repeated
         return await _release_each(connection, held) or error.repeated
     return True
 
