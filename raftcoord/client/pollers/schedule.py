@@ -68,10 +68,14 @@ class Turn:
     """A round, from `Schedule.take` until `Schedule.end`."""
 
     key: Key
-    token: int
+    ownership: Ownership
     began: float
     is_retry: bool
     has_started: bool = False
+
+    @property
+    def token(self) -> int:
+        return self.ownership.token
 
 
 class Counts(NamedTuple):
@@ -213,8 +217,8 @@ class Schedule:
                     continue
                 key.ticket = 0
                 if self._may_start(key, time):
-                    token = self._owned[key.partition].token
-                    turn = self._active[key.text] = Turn(key, token, time, queue is self._retries)
+                    turn = Turn(key, self._owned[key.partition], time, queue is self._retries)
+                    self._active[key.text] = turn
                     self._active_retries += turn.is_retry
                     return turn
             return None

@@ -193,6 +193,7 @@ class PollerWorker:
     async def _execute(self, turn: Turn) -> None:
         key, definition = turn.key, self._definition
         this = Round(definition.name, key.partition, turn.token, key=key.value, text=key.text)
+        this._remaining = turn.ownership.remaining
         if not self._schedule.start(turn):
             return
         has_failed = True

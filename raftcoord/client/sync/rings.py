@@ -205,6 +205,7 @@ class _CallbackThread(Callbacks):
 
     def start_task(self, task: PartitionTask) -> Callable[[], None]:
         partition = Partition(task.ring, task.partition, task.token)
+        task.bind(partition)
 
         def start() -> None:
             try:
