@@ -5,9 +5,10 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any, ClassVar
+from weakref import WeakSet
 
 import pytest
-from sqlalchemy import JSON, ForeignKey, Numeric, String, create_engine, event, select
+from sqlalchemy import JSON, ForeignKey, Numeric, PickleType, String, create_engine, event, select
 from sqlalchemy.ext.declarative import ConcreteBase
 from sqlalchemy.ext.mutable import MutableDict
 from sqlalchemy.orm import (
@@ -25,7 +26,7 @@ from sqlalchemy.orm.exc import StaleDataError
 
 from raftcoord.client import Misused
 from raftcoord.contrib import sql
-from raftcoord.contrib.sql.orms import stale_objects
+from raftcoord.contrib.sql.orms import kept_objects, stored_rows
 from tests.contrib.sql.databases import execute, on, through
 from tests.contrib.sql.programs import MYSQL, finish, run
 
@@ -44,6 +45,10 @@ class Span:
     high: int
 
 
+class Avatar:
+    """A value without `__eq__`."""
+
+
 class Account(Base):
     __tablename__ = "accounts"
     __mapper_args__: ClassVar[Any] = {"polymorphic_on": "kind", "polymorphic_identity": "plain"}
@@ -57,6 +62,7 @@ class Account(Base):
     price: Mapped[Decimal | None] = mapped_column(Numeric(10, 2))
     options = mapped_column(MutableDict.as_mutable(JSON), default=dict)
     span = composite(Span, mapped_column("low", default=0), mapped_column("high", default=0))
+    avatar = mapped_column(PickleType)
     rank: Mapped[int] = query_expression()
     seats: Mapped[list["Seat"]] = relationship(lazy="raise", passive_deletes=True)
 
@@ -330,8 +336,8 @@ def test_other_databases_and_other_sessions_are_left_alone(database, engine, ses
 def test_rows_are_read_in_batches_and_expired_ones_not_at_all(
     database, session, queries, monkeypatch
 ):
-    monkeypatch.setattr(stale_objects, "BATCH_SIZE", 2)
-    monkeypatch.setattr(stale_objects, "MAX_KEPT", 1)
+    monkeypatch.setattr(stored_rows, "BATCH_SIZE", 2)
+    monkeypatch.setattr(kept_objects, "MAX_KEPT", 1)
     accounts = stored(session, *(Account(id=n) for n in range(5)))
     session.expire_on_commit = True
     database.do("update accounts set cents = id")
@@ -343,9 +349,28 @@ def test_rows_are_read_in_batches_and_expired_ones_not_at_all(
     assert len(queries) == 2 * 3
 
 
+@pytest.fixture
+def low_limit(monkeypatch):
+    monkeypatch.setattr(kept_objects, "MAX_KEPT", 2)
+    monkeypatch.setattr(kept_objects, "_warned", WeakSet())
+
+
+@pytest.fixture
+def skipped(session, low_limit):
+    """Provide an object that the next fence skips."""
+    accounts = stored(session, *(Account(id=n, avatar=Avatar()) for n in range(3)))
+    session.info["accounts"] = accounts  # the session refers to them only weakly
+    fence(session)
+    session.commit()
+    return accounts[0]
+
+
+def sessions_on(*kinds):
+    return through(*(f"{kind} {mode}session" for kind in kinds for mode in ("", "async ")))
+
+
 @on("sqlite")
-def test_many_objects_that_never_expire_are_reread_once(database, session, monkeypatch, caplog):
-    monkeypatch.setattr(stale_objects, "MAX_KEPT", 2)
+def test_many_kept_objects_are_reread_in_one_transaction(database, session, low_limit, caplog):
     accounts = []
     for n in range(5):
         accounts += stored(session, Account(id=n))
@@ -353,4 +378,112 @@ def test_many_objects_that_never_expire_are_reread_once(database, session, monke
         fence(session)
     assert [each.balance for each in accounts] == [2, 2, 2, 3, 4]
     (warning,) = caplog.messages
-    assert "no longer rereads 3 objects of Account" in warning
+    assert "more than 2 objects of Account" in warning
+
+
+@on("postgres")
+def test_second_fence_of_that_transaction_rereads_them_again(database, session, low_limit):
+    accounts = stored(session, *(Account(id=n) for n in range(3)))
+    fence(session)
+    database.do("update accounts set cents = 90")
+    sql.fence(session, name="inner", token=1)
+    assert [each.balance for each in accounts] == [90, 90, 90]
+
+
+@sessions_on("postgres", "mysql", "sqlite")
+def test_flush_of_a_skipped_object_loses_no_update(database, variant, engine, low_limit):
+    async def work(db):
+        session = db.connection
+        getattr(session, "sync_session", session).expire_on_commit = False
+        session.add_all(accounts := [Account(id=n) for n in range(3)])
+        await finish(session.commit())
+        for account in accounts[:2]:
+            await db.call("fence", name="accounts", token=1)
+            account.balance -= 1
+            await finish(session.commit())
+        database.do("update accounts set cents = 90 where id = 2")
+        await db.call("fence", name="accounts", token=1)
+        accounts[2].balance -= 1
+        for _ in range(2):
+            with pytest.raises(Misused, match=r"Account.balance of the row \(2,\)") as caught:
+                await finish(session.commit())
+        assert caught.value.fields["reason"] == "stale"
+        await finish(session.rollback())
+
+    run(database, variant, work)
+    assert database.do("select cents from accounts order by id") == [(99,), (99,), (90,)]
+
+
+def after_another_flush(session, account):
+    account.visits += 1
+    session.flush()
+    account.balance -= 1
+
+
+STALE_CHANGES = {
+    "same value": lambda _, account: setattr(account, "balance", 100),
+    "former null": lambda _, account: setattr(account, "price", 1),
+    "in place": lambda _, account: account.options.update(b=2),
+    "second flush": after_another_flush,
+}
+RIVAL = """update accounts set cents = 90, price = 2, options = '{"a": 1}'"""
+
+
+@on("sqlite")
+@pytest.mark.parametrize("change", STALE_CHANGES.values(), ids=STALE_CHANGES)
+def test_each_way_to_overwrite_is_rejected(database, session, skipped, change):
+    fence(session)
+    session.refresh(skipped)  # replaces the JSON value that this fence has copied
+    session.commit()
+    database.do(RIVAL)
+    fence(session)
+    change(session, skipped)
+    with pytest.raises(Misused, match="would overwrite"):
+        session.commit()
+
+
+def after_a_refresh(session, account):
+    session.refresh(account)
+    account.balance -= 1
+    account.options["b"] = 2
+
+
+def twice(session, account):
+    session.refresh(account)
+    for price in Decimal("1.001"), 3:  # the database rounds the first
+        account.price = price
+        session.flush()
+
+
+def after_the_transaction(session, account):
+    session.commit()
+    account.balance = 0
+
+
+CORRECT_CHANGES = {
+    "refreshed": after_a_refresh,
+    "twice": twice,
+    "unfenced": after_the_transaction,
+    "other column": lambda _, account: setattr(account, "visits", 1),
+    "computed in SQL": lambda _, account: setattr(account, "balance", Account.balance - 1),
+    "incomparable": lambda _, account: setattr(account, "avatar", Avatar()),
+}
+
+
+@on("sqlite")
+@pytest.mark.parametrize("change", CORRECT_CHANGES.values(), ids=CORRECT_CHANGES)
+def test_correct_change_of_a_skipped_object_passes(database, session, skipped, change):
+    database.do(RIVAL)
+    fence(session)
+    assert skipped.balance == 100
+    change(session, skipped)
+    session.commit()
+
+
+@on("sqlite")
+def test_own_changes_in_place_are_no_conflict(session, skipped):
+    for n in range(4):
+        fence(session)
+        skipped.options[str(n)] = n
+        session.commit()
+    assert len(session.scalar(select(Account.options).where(Account.id == 0))) == 4
