@@ -90,7 +90,7 @@ def test_close_ends_everything_beside_the_block(driver):
 
 def test_grant_of_an_interrupted_acquire_is_released(cluster):
     client = cluster.client()
-    with pytest.raises(LockLost), client.lock("a") as grant:
+    with pytest.raises(LockLost), client.lock("a") as grant:  # noqa: PT012
         # The state of an acquire whose response is still on its way.
         client._core.registry.claim("waiter", ["locks/b"])
         body = {"session": grant._held.lease.id, "owner": "waiter"}
@@ -102,7 +102,7 @@ def test_grant_of_an_interrupted_acquire_is_released(cluster):
 
 def test_block_that_closes_its_client_keeps_its_lock(driver):
     async def scenario(driver):
-        with pytest.raises(LockLost, match="client is closing"):
+        with pytest.raises(LockLost, match="client is closing"):  # noqa: PT012
             async with driver.inside(driver.client.lock("a")):
                 with suppress(asyncio.CancelledError):
                     await close(driver)
@@ -116,7 +116,7 @@ def test_block_that_closes_its_client_keeps_its_lock(driver):
 def test_reentrant_lock_is_kept_until_its_outer_block_ends(cluster):
     client = cluster.client()
     lock = client.lock("a", reentrant=True)
-    with pytest.raises(LockLost), lock:
+    with pytest.raises(LockLost), lock:  # noqa: PT012
         with pytest.raises(LockLost), lock:
             client.close()
         assert cluster.holders("a")
