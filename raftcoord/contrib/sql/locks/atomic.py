@@ -32,14 +32,9 @@ LockOf = Callable[[Sequence[str]], Lock]
 
 @dataclass(eq=False)
 class _Mark:
-    """A commit hook that does nothing, but records fences.
-
-    Attributes:
-        outermost: the `atomic` of the transaction that has them.
-    """
+    """A commit hook that does nothing, but records fences."""
 
     tokens: dict[str, int]
-    outermost: object
 
     def __call__(self) -> None:
         pass
@@ -70,9 +65,7 @@ def joined(django: Any, names: Sequence[str], lock_of: LockOf) -> Iterator[None]
         # The fence outlasts a failed block, because MySQL keeps its row locked in any case.
         with explaining_fence(grant), _savepoint(django):
             fence(django, grant)
-        mark(django, grant)
-        with _savepoint(django):
-            mark(django, grant)  # in a `TestCase`, this savepoint can be the outermost
+        with _marking(django, grant), _savepoint(django):
             yield
             ensure_kept(grant)
         # The work is kept, so neither a loss nor an outage may raise now.
@@ -87,25 +80,33 @@ def _savepoint(django: Any) -> Iterator[None]:
         django.validate_no_broken_transaction()  # it would roll back in silence
 
 
-def mark(django: Any, grant: Grant) -> None:
+def mark(django: Any, grant: Grant) -> _Mark:
     """Record that the open transaction has the fences of a grant."""
-    if django.commit_on_exit:  # without autocommit, the hooks outlast a commit
-        django.on_commit(_Mark(grant.tokens, _outermost(django)))
+    hook = _Mark(grant.tokens)
+    django.on_commit(hook)
+    return hook
+
+
+@contextmanager
+def _marking(django: Any, grant: Grant) -> Iterator[None]:
+    """Mark the fences of a block, and remove the mark afterwards where it would mislead."""
+    hook = mark(django, grant)
+    try:
+        yield
+    finally:
+        # Without autocommit, the hooks outlast a commit. The transaction of a `TestCase` spans
+        # several requests, and the test may count its hooks.
+        is_test = any(getattr(each, "_from_testcase", False) for each in django.atomic_blocks)
+        if is_test or not django.commit_on_exit:
+            django.run_on_commit = [each for each in django.run_on_commit if hook not in each]
 
 
 def _marked_tokens(django: Any) -> dict[str, int]:
-    outermost = _outermost(django)
     tokens: dict[str, int] = {}
     for _, hook, *_ in django.run_on_commit:
-        if isinstance(hook, _Mark) and outermost is not None and hook.outermost is outermost:
+        if isinstance(hook, _Mark):
             tokens |= hook.tokens
     return tokens
-
-
-def _outermost(django: Any) -> object:
-    """Return the outermost `atomic`, except those of a `TestCase`, which span several requests."""
-    blocks = (each for each in django.atomic_blocks if not getattr(each, "_from_testcase", False))
-    return next(blocks, None)
 
 
 def _ensure_table(django: Any) -> None:

@@ -11,8 +11,6 @@ import logging
 import math
 from collections.abc import AsyncIterator, Iterator
 from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
     AsyncExitStack,
     asynccontextmanager,
     contextmanager,
@@ -29,37 +27,41 @@ from raftcoord.contrib.sql.blocking import entered, scope
 from raftcoord.contrib.sql.fences import _parse
 from raftcoord.contrib.sql.locks import atomic, sessions
 from raftcoord.contrib.sql.locks.losses import ensure_kept, explaining_fence
+from raftcoord.contrib.sql.locks.managers import ASYNCHRONOUS, BLOCKING, AsyncBlock, Block
 from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.contrib.sql.orms import stale_objects
 from raftcoord.contrib.sql.orms.state import check_autocommit
 from raftcoord.contrib.sql.orms.wrappers import is_django, kind_of
 from raftcoord.contrib.sql.rounds import fenced
 from raftcoord.contrib.sql.sources import Source, async_connected, connected
-from raftcoord.errors import Malformed, RaftcoordError
+from raftcoord.errors import AlreadyHeld, Malformed, RaftcoordError
 
 TTLS_OF_SILENCE: Final = 4
 """The database ends a statement or a pause after so many TTLs, to free a frozen holder's fence."""
-_BLOCKING: Final = "a Client and `with`"
-_ASYNCHRONOUS: Final = "an AsyncClient and `async with`"
 _ENDS_ITSELF: Final = (
     "a lock's block ends its own transaction: do not commit or roll back, which would end the"
     " fence. Leave the block to commit the work, or raise an exception to discard it"
 )
+_MAY_HAVE_COMMITTED: Final = (
+    "The connection was lost after the lock's block, so its work may have committed: check that"
+    " before you repeat it"
+)
+_NESTED: Final = "Database.lock is not reentrant: pass the outer block's connection on"
 _log = logging.getLogger("raftcoord.client")
 
 
 def block(
     source: Source, client: Client | AsyncClient, names: tuple[str, ...], options: LockOptions
-) -> _Block | _AsyncBlock:
+) -> Block | AsyncBlock:
     """Check the arguments of `Database.lock`, and return its context manager."""
     _check_client(source, client)
     options = {"wait_for_release": False, **options}
     lock = client.lock(*names, **options)
     _check_options(lock._spec, options)
     if isinstance(lock, AsyncLock):
-        return _AsyncBlock(_async_locked(source, lock))
+        return AsyncBlock(_async_locked(source, lock))
     assert isinstance(client, Client)
-    return _Block(_locked(source, lock, lambda names: client.lock(*names, **options)))
+    return Block(_locked(source, lock, lambda names: client.lock(*names, **options)))
 
 
 def _check_client(source: Source, client: object) -> None:
@@ -68,7 +70,7 @@ def _check_client(source: Source, client: object) -> None:
         text = f"the first argument of lock() must be {allowed}, not {kind_of(client)}"
         raise arguments.WrongType(text, field="client", allowed=allowed)
     if source.is_async not in (None, isinstance(client, AsyncClient)):
-        allowed = _ASYNCHRONOUS if source.is_async else _BLOCKING
+        allowed = ASYNCHRONOUS if source.is_async else BLOCKING
         text = (
             f"{source.label} is {'asynchronous' if source.is_async else 'blocking'}: use {allowed}"
         )
@@ -90,36 +92,17 @@ def _check_options(spec: LockSpec, options: LockOptions) -> None:
         raise Malformed(text, field="reentrant", allowed="False")
 
 
-class _Block:
-    """A context manager that is no decorator, which would miss the body of a coroutine function."""
-
-    def __init__(self, manager: AbstractContextManager[Any]) -> None:
-        self._manager = manager
-
-    def __enter__(self) -> Any:
-        return self._manager.__enter__()
-
-    def __exit__(self, *outcome: Any) -> bool | None:
-        return self._manager.__exit__(*outcome)
-
-
-class _AsyncBlock:
-    """The same as `_Block` for `async with`."""
-
-    def __init__(self, manager: AbstractAsyncContextManager[Any]) -> None:
-        self._manager = manager
-
-    async def __aenter__(self) -> Any:
-        return await self._manager.__aenter__()
-
-    async def __aexit__(self, *outcome: Any) -> bool | None:
-        return await self._manager.__aexit__(*outcome)
-
-
 class _Commit:
-    """A context manager that only logs the errors which follow the commit."""
+    """A context manager that only logs the errors which follow the commit, and explains others.
+
+    Attributes:
+        is_acquired: whether the lock has been acquired.
+        committer: the connection, once the block has ended without an error.
+    """
 
     def __init__(self, spec: LockSpec) -> None:
+        self.is_acquired = False
+        self.committer: Driver | None = None
         self._names = ", ".join(spec.names)
         self._has_committed = False
 
@@ -131,7 +114,13 @@ class _Commit:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
-        if not self._has_committed or not isinstance(error, Exception):
+        if not isinstance(error, Exception):
+            return False
+        if not self._has_committed:
+            if self.committer is not None and self.committer.is_lost:
+                error.add_note(_MAY_HAVE_COMMITTED)
+            if isinstance(error, AlreadyHeld) and not self.is_acquired:
+                error.add_note(_NESTED)  # its text advises reentrant=True
             return False
         text = "the work under the lock %s has committed, despite this later error: %r"
         if isinstance(error, LockLost):
@@ -148,13 +137,14 @@ def _locked(source: Source, lock: Lock, lock_of: atomic.LockOf) -> Iterator[Any]
             yield django
         return
     with _Commit(lock._spec) as commit, lock as grant:
+        commit.is_acquired = True
         opening = source.open()
-        manager = connected(opening, f"use {_ASYNCHRONOUS}")
+        manager = connected(opening, f"use {ASYNCHRONOUS}")
         with nullcontext(opening) if source.is_scoped else manager as connection:
             with entered(sessions.ended(source, connection)):
-                db = databases.blocking(connection, twin=_ASYNCHRONOUS, begins=True)
+                db = databases.blocking(connection, twin=ASYNCHRONOUS, begins=True)
                 check_autocommit(db, "a lock's block")
-                with entered(_transaction(db, grant, commit)):
+                with entered(_transaction(db, connection, grant, commit)):
                     if is_django(connection):
                         # Before the user's hooks, which may raise, or acquire the same lock.
                         connection.on_commit(commit.record)
@@ -167,14 +157,15 @@ def _locked(source: Source, lock: Lock, lock_of: atomic.LockOf) -> Iterator[Any]
 async def _async_locked(source: Source, lock: AsyncLock) -> AsyncIterator[Any]:
     with _Commit(lock._spec) as commit:
         grant = await lock.acquire()
+        commit.is_acquired = True
         try:
             grant._hold.enter()  # closing the client waits for the block
             opening = source.open()
-            manager = async_connected(opening, f"use {_BLOCKING}")
+            manager = async_connected(opening, f"use {BLOCKING}")
             async with nullcontext(opening) if source.is_scoped else manager as connection:
                 async with sessions.ended(source, connection):
-                    db = await databases.asynchronous(connection, twin=_BLOCKING, begins=True)
-                    async with _transaction(db, grant, commit):
+                    db = await databases.asynchronous(connection, twin=BLOCKING, begins=True)
+                    async with _transaction(db, connection, grant, commit):
                         yield connection
         finally:
             await _release(grant)
@@ -189,7 +180,9 @@ async def _release(grant: AsyncGrant) -> None:
 
 
 @scope
-async def _transaction(db: Driver, grant: BaseGrant, commit: _Commit) -> AsyncIterator[None]:
+async def _transaction(
+    db: Driver, connection: Any, grant: BaseGrant, commit: _Commit
+) -> AsyncIterator[None]:
     """Run the block in a fenced transaction. Raise LockLost, and roll back, after a known loss."""
     limit = math.ceil(TTLS_OF_SILENCE * grant._hold.spec.ttl)
     db.fence_wait = limit
@@ -202,4 +195,6 @@ async def _transaction(db: Driver, grant: BaseGrant, commit: _Commit) -> AsyncIt
         ensure_kept(grant)
         await stale_objects.after_fence(db)
         yield
+        await sessions.before_commit(connection)
         ensure_kept(grant)
+        commit.committer = db

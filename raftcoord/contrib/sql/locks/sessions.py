@@ -8,30 +8,60 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.orms import alchemy
+from raftcoord.contrib.sql.orms.wrappers import is_async, is_session
 from raftcoord.contrib.sql.sources import Source
 
 
 @scope
 async def ended(source: Source, connection: Any) -> AsyncIterator[None]:
-    """Commit or roll back the source's session after the block, unless its owner will."""
-    if not source.makes_sessions:
+    """Commit a session after the block, or roll it back unless it had a transaction before."""
+    if not is_session(connection):
         yield
         return
-    session = getattr(connection, "sync_session", connection)
-    is_async = bool(source.is_async)
-    earlier = session.get_transaction()
+    session = _blocking(connection)
+    was_idle = not session.in_transaction()
     try:
         yield
     except BaseException:
-        if source.is_scoped and earlier is None:
+        if source.is_scoped and was_idle:
             with suppress(Exception):  # it must not hide the block's exception
-                await alchemy.call(session.rollback, is_async=is_async)
+                await alchemy.call(session.rollback, is_async=is_async(connection))
         raise
-    if not source.is_scoped:
-        session.expire_on_commit = False  # the closed session could not load the objects again
-    if earlier is None or earlier.origin.name == "AUTOBEGIN":
-        await alchemy.call(session.commit, is_async=is_async)
+    commit = partial(_commit, session, stays_open=source.is_scoped)
+    await alchemy.call(commit, is_async=is_async(connection))
+
+
+async def before_commit(connection: Any) -> None:
+    """Run a session's `before_commit` listeners, while their work can still join the block's."""
+    if is_session(connection):
+        session = _blocking(connection)
+        listeners = partial(session.dispatch.before_commit, session)
+        await alchemy.call(listeners, is_async=is_async(connection))
+
+
+def _commit(session: Any, *, stays_open: bool) -> None:
+    """Commit the session's empty transaction, without a second call of `before_commit`."""
+    listeners = session.dispatch.before_commit
+    expires = session.expire_on_commit
+    session.dispatch.before_commit = lambda _: None
+    session.expire_on_commit = expires and stays_open  # a closed one cannot load its objects again
+    try:
+        session.commit()
+    except Exception:
+        with suppress(Exception):
+            session.rollback()  # after a lost connection, the session would reject all queries
+        raise
+    finally:
+        session.dispatch.before_commit = listeners
+        session.expire_on_commit = expires
+
+
+def _blocking(connection: Any) -> Any:
+    """Return the `Session` behind a scoped or an asynchronous one."""
+    session = connection() if callable(connection) else connection
+    return getattr(session, "sync_session", session)

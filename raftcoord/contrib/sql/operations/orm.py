@@ -39,6 +39,10 @@ class Orm:
         """Raise Misused with this text if the ORM commits or rolls back within the block."""
         return nullcontext()
 
+    def noting_commit(self, on_commit: Callable[[], None]) -> AbstractContextManager[None]:
+        """Enclose the ORM's transaction, and call `on_commit` if it raises after its commit."""
+        return nullcontext()
+
     async def abort_savepoint(self, run: Callable[[str], Awaitable[object]]) -> bool:
         """Keep the ORM's innermost block from committing. Return False if it has none.
 

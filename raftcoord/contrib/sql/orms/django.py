@@ -84,6 +84,18 @@ class Django(Orm):
             raise failure from failure.__cause__
 
     @contextmanager
+    def noting_commit(self, on_commit: Callable[[], None]) -> Iterator[None]:
+        """Notice a commit after which `atomic` has failed to turn autocommit on again."""
+        # Django's commit sets this flag. It is also set while the hooks of an earlier commit run.
+        self.wrapper.run_commit_hooks_on_set_autocommit_on = False
+        try:
+            yield
+        except Exception:
+            if self.wrapper.run_commit_hooks_on_set_autocommit_on:
+                on_commit()
+            raise
+
+    @contextmanager
     def without_write_lock(self) -> Iterator[None]:
         """Let `atomic` ignore SQLite's option `transaction_mode` in the block."""
         mode = getattr(self.wrapper, "transaction_mode", None)
