@@ -226,12 +226,15 @@ def test_a_thread_that_lost_the_lock_leaves_the_next_thread_alone(world: World) 
     assert not world.holders()
 
 
-def test_another_thread_ends_a_block_while_its_first_thread_waits_again(world: World) -> None:
+@pytest.mark.parametrize("is_same_thread", [False, True])
+def test_another_thread_ends_a_block_while_the_next_one_waits(
+    world: World, is_same_thread: bool
+) -> None:
     lock = world.lock()
-    with ThreadPoolExecutor(1) as pool:
+    with ThreadPoolExecutor(1) as pool, ThreadPoolExecutor(1) as other:
         pool.submit(lock.__enter__).result()
         barriers = world.cluster.do(lambda server: server.node.barriers)
-        second = pool.submit(lock.__enter__)
+        second = (pool if is_same_thread else other).submit(lock.__enter__)
         wait_for(lambda: world.cluster.do(lambda it: it.node.barriers) > barriers, "a rejection")
         lock.__exit__(None, None, None)
         second.result()
@@ -247,10 +250,11 @@ def test_a_dropped_block_is_not_renewed(world: World) -> None:
     wait_for(has_no_threads, "the end of the renewals")
 
 
-def test_a_pickled_copy_releases_the_lock_of_a_block(world: World) -> None:
+def test_a_pickled_copy_is_the_same_holder_without_the_block(world: World) -> None:
     with pytest.raises(NotHolder), world.lock() as lock:
-        pickle.loads(pickle.dumps(lock)).release()
-    assert not world.holders()
+        (copy := pickle.loads(pickle.dumps(lock))).release()
+    copy.acquire()
+    wait_for(has_no_threads, "the end of the renewals")
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
