@@ -168,6 +168,30 @@ def test_a_failed_release_after_renewals_is_logged_and_retried(world: World, cap
     wait_for(lambda: not world.holders(), "the release")
 
 
+def test_an_expiry_during_the_release_is_no_loss(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send = Server.request
+
+    async def send_late(server: Server, method: str, fields: Any, conflict: Any) -> Any:
+        if fields["expire"] == "0":
+            wait_for(has_no_threads, "the end of the renewals")
+            world.advance(EXPIRE)
+        return await send(server, method, fields, conflict)
+
+    monkeypatch.setattr(Server, "request", send_late)
+    with world.lock():
+        pass
+
+
+def test_a_forced_release_is_raised_before_a_renewal_shows_it(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftcoord.simple.blocks.RENEWALS_PER_EXPIRE", 1)
+    with pytest.raises(NotHolder), world.lock():
+        world.force_release()
+
+
 def test_an_explicit_release_raises_in_an_outage(world: World) -> None:
     lock = world.lock()
     lock.acquire()
