@@ -45,7 +45,7 @@ class Contract(NamedTuple):
 
 CONTRACTS = {
     "acquire": Contract(("LockTimeout", *OUTAGE)),
-    "release": Contract(("LockLost", *OUTAGE), is_cleanup=True),
+    "release": Contract(("LockLost",), is_cleanup=True),  # the end of a block
     "send release": Contract(("LockLost",), requests=0),
     "run": Contract((), inf),  # `election.run` and `Saga.work`
     "read": Contract(("Unavailable",)),

@@ -10,7 +10,6 @@ from chaos.simulation.judges.base import CLIENT_HOLDERS, CLIENT_LEFTOVERS
 
 if TYPE_CHECKING:
     from chaos.simulation.programs.committed import Committed
-    from raftcoord.client import AsyncGrant
     from raftcoord.commands import Meta
 
 
@@ -32,9 +31,21 @@ class Program(Protocol):
     def judge_loss(self, what: str) -> None: ...
 
 
+class Grant(Protocol):
+    """What a program relies on; see `AsyncGrant`."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def tokens(self) -> dict[str, int]: ...
+
+    def remaining(self) -> float: ...
+
+
 class _Held(NamedTuple):
     program: Program
-    grant: AsyncGrant
+    grant: Grant
 
 
 class Holdings:
@@ -53,7 +64,7 @@ class Holdings:
         self._programs[program.name], self._wanted[program] = program, names
 
     @contextmanager
-    def holding(self, program: Program, grant: AsyncGrant) -> Iterator[None]:
+    def holding(self, program: Program, grant: Grant) -> Iterator[None]:
         """Record that a program relies on a grant in the block, and judge the grant's loss."""
         tokens = list(grant.tokens.values())
         program.note(f"holds {grant.tokens}")

@@ -28,6 +28,8 @@ PARTITION_SHARE = 0.15
 """Share of the seeds in which workers with partitions replace one group."""
 SAGA_SHARE = 0.08
 """Share of the seeds without a saga in which one replaces another group."""
+CLOSER_SHARE = 0.15
+"""Share of the seeds in which each host also closes further clients beside their blocks."""
 _OF_CLIENTS = (
     *("silence_client", "refuse_client", "slow_client", "pause_client", "long_outage"),
     "force_release_unread",
@@ -47,6 +49,8 @@ def client_profile(seed: int) -> Profile:
         groups[-1] = ("partition-worker",)
     if Random(f"{seed}/saga").random() < SAGA_SHARE and _SAGA not in groups:
         groups[0] = _SAGA
+    if Random(f"{seed}/closer").random() < CLOSER_SHARE:
+        groups.append(("closer",))
     if rng.random() < 0.4:  # a majority always works, so the clients must lose nothing
         faults, pause = ["fail_node", *rng.choice(([], ["stale_standbys"]))], 2.0
     else:

@@ -29,6 +29,7 @@ PROGRAMS: dict[str, type[Program]] = {
     program.kind: program
     for program in (
         *(locks.OneLock, locks.SeveralLocks, locks.Semaphore, locks.Keeper, locks.Candidate),
+        locks.Closer,
         *(keys.Counter, keys.Registration, keys.Mirror, keys.KeyWatcher, keys.LockWatcher),
         *(rings.Member, partitions.PartitionWorker),
         *(transactions.Coordinator, sagas.Shop, sagas.Starter, sagas.SagaWorker),

@@ -73,10 +73,15 @@ class User:
         if rng.random() < 0.3 and not is_plain:
             for member in world.members:
                 world.loop.net.place_apart(name, member, FAR)
-        self.client = VirtualClient(
-            [HTTP_PORT + member.number for member in world.members.values()],
-            is_plain=is_plain,
-            name=name,
+        self._is_plain = is_plain
+        self.client = self.new_client()
+
+    def new_client(self) -> VirtualClient:
+        """Create a client with this user's options."""
+        return VirtualClient(
+            [HTTP_PORT + member.number for member in self.world.members.values()],
+            is_plain=self._is_plain,
+            name=self.name,
             retry_timeout=self.retry_timeout,
             request_timeout=self.request_timeout,
         )

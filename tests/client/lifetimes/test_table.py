@@ -180,6 +180,35 @@ def test_cell(
         (asyncio.run if world.is_async else drive)(scenario())
 
 
+CLOSED = {name: outcome for name, event, outcome in CELLS if event == "closed"}
+
+
+@pytest.mark.parametrize("driver", [AsyncDriver, SyncDriver], ids=["async", "sync"])
+@pytest.mark.parametrize("name", CLOSED)
+def test_kept_block_changes_no_outcome_of_closing(
+    driver: type[Driver], name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario() -> None:
+        world.connect()
+        row = getattr(rows, name)(world)
+        await row.open()
+        term = await row.call(world.client.election("kept").lead(ttl=TTL).acquire())
+        term._hold.enter()  # a block of the closer, which no loss cancels
+        try:
+            await closed(world, row)
+            world.event_is_over.set()
+            await check(row, CLOSED[name])
+            assert world.operator.election("kept").state()["leader"]
+        finally:
+            await row.call(term.release())
+        await world.driver.until(lambda: not world.operator.election("kept").state()["leader"])
+        if isinstance(row, Loop):
+            await world.driver.join(row.handle)
+
+    with World(driver, monkeypatch) as world:
+        (asyncio.run if world.is_async else drive)(scenario())
+
+
 async def check(row: Row, outcome: str) -> None:
     if outcome in ("works", "resumes"):
         await row.check_works()

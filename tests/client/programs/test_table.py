@@ -40,6 +40,10 @@ cleanup_during_callback                0       exit   exit      exit    exit
 exit_during_callback                   0       exit   exit      exit    exit
 exit_with_hanging_callback             0       exit   exit      lease   exit
 
+close_beside_block                     0       exit   exit      -       -
+close_beside_daemon                    0       exit   exit      -       -
+sigterm_after_close                    -15     exit   exit      -       -
+
 blocked_loop                           0       exit   exit      exit    exit
 loop_ends_without_close                0       exit   exit      exit    exit
 loop_after_main_thread                 0       exit   exit      exit    exit
@@ -80,6 +84,7 @@ exit_waits_for_worker                  0       exit   exit      exit    exit
 
 gevent:returns                         0       exit   exit      exit    exit
 gevent:main_thread_ended               0       exit   exit      exit    exit
+gevent:close_beside_block              0       exit   exit      -       -
 gevent:sigterm                         -15     exit   exit      exit    exit
 gevent:sighup                          -1      exit   exit      -       exit
 gevent:forked_children_end             0       exit   exit      exit    exit

@@ -15,6 +15,7 @@ import sys
 import tempfile
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from signal import SIGHUP, SIGINT, SIGKILL, SIGSTOP, SIGTERM
 from typing import Any
@@ -151,6 +152,44 @@ def exit_with_hanging_callback() -> None:
     _limit_callbacks(1)
     program.take(on_revoked=_hang)
     program.work()
+
+
+# A closed client, whose blocks go on through the failover.
+
+
+def _close_beside_block(work: Callable[[], object], *, daemon: bool) -> None:
+    def hold() -> None:
+        with suppress(LockLost), program.holding():
+            taken.set()
+            closed.wait()
+            work()
+
+    from raftcoord import LockLost
+
+    taken, closed = threading.Event(), threading.Event()
+    _limit_callbacks(0)
+    program.connect()
+    holder = _in_thread(hold, daemon=daemon)
+    taken.wait()
+    program.client.close()
+    closed.set()
+    if not daemon:
+        holder.join()
+
+
+def close_beside_block() -> None:
+    _close_beside_block(partial(program.work, assumed=RESOURCES), daemon=False)
+
+
+def close_beside_daemon() -> None:
+    _close_beside_block(threading.Event().wait, daemon=True)
+    program.work(assumed=RESOURCES)
+
+
+def sigterm_after_close() -> None:
+    close_beside_daemon()
+    program.signal(SIGTERM)
+    program.idle()
 
 
 # Event loops.

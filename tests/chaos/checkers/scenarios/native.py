@@ -34,6 +34,7 @@ INVALID = {
     "client breaks its contract": {
         "an acquire raises Deadlock": [WRITE, call("acquire", 0.1, "Deadlock")],
         "election.run raises Unavailable": [WRITE, call("run", 10.0, "Unavailable")],
+        "a block's end raises Unavailable": [WRITE, call("release", 10.0, "Unavailable")],
         "a wait times out early": [WRITE, call("acquire", 1.0, "LockTimeout", wait=4.0)],
         "a mirror ignores request_timeout": [WRITE, call("open mirror", 10, request_timeout=2.0)],
     },
