@@ -481,6 +481,16 @@ def test_correct_change_of_a_skipped_object_passes(database, session, skipped, c
 
 
 @on("sqlite")
+def test_written_object_is_reread_by_the_next_fence(database, session, skipped):
+    fence(session)
+    skipped.balance -= 1
+    session.commit()
+    database.do(RIVAL)
+    fence(session)
+    assert skipped.balance == 90
+
+
+@on("sqlite")
 def test_own_changes_in_place_are_no_conflict(session, skipped):
     for n in range(4):
         fence(session)
