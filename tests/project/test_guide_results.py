@@ -58,10 +58,10 @@ def test_errors_example_reports_a_lost_lock(cluster: MemoryCluster) -> None:
 @pytest.mark.slow
 def test_errors_example_reports_an_outage_before_the_block(cluster: MemoryCluster) -> None:
     cluster.stop_leading()
-    assert ship(cluster) == ["the block did not finish"]
+    expected = "the cluster is unreachable; the block did not start, or a call inside it failed"
+    assert ship(cluster) == [expected]
 
 
 @pytest.mark.slow
-def test_errors_example_reports_that_only_the_release_failed(cluster: MemoryCluster) -> None:
-    expected = ["shipping", "only the release failed"]
-    assert ship(cluster, while_shipping=cluster.stop_leading) == expected
+def test_errors_example_succeeds_if_only_the_release_fails(cluster: MemoryCluster) -> None:
+    assert ship(cluster, while_shipping=cluster.stop_leading) == ["shipping"]
