@@ -74,6 +74,7 @@ DEPENDENCY_TESTS = (
     *files(
         "contrib/sql", "async_transactions begin_hooks cancellation fences orm_sessions senders"
     ),
+    *files("contrib/sql", "stale_objects"),
     *files("contrib/sqlite", "sqlite"),
 )
 """Tests of the code that calls each dependency."""

@@ -4,6 +4,9 @@ from pathlib import Path
 
 from tests.released import LATEST, ROOT, output_of, released_build
 
+CHANGED = ["POST /v1/once/{name}/{slot} retention default 86400"]
+"""Deliberate changes since the latest release. The changelog has an upgrade step for each."""
+
 
 def test_released_flags_routes_keys_errors_and_metrics_still_exist() -> None:
     program = Path(__file__).with_name("interfaces.py")
@@ -18,4 +21,4 @@ def test_released_flags_routes_keys_errors_and_metrics_still_exist() -> None:
         "GET /v1/keys/{key} 200 version",
         "raftcoord_request_seconds histogram",
     }, "the listing is incomplete"
-    assert sorted(released - current) == []
+    assert sorted(released - current) == CHANGED

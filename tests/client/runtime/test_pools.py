@@ -75,5 +75,7 @@ def test_pools_process_has_no_handler_until_it_uses_a_client(
         timeout=3 * WAIT_TIMEOUT,
     )
     expected = ["pool False True", "executor False True", "child True", "parent True"]
+    if (method, client_import) == ("spawn", "early"):  # it looks like any child during the import
+        expected[1] = "executor True True"
     assert (done.stdout.splitlines(), done.stderr) == (expected, "")
     assert cluster.holders("a") == cluster.holders("b") == []

@@ -9,11 +9,13 @@ from queue import SimpleQueue
 import pytest
 
 from raftcoord.client import GuardFailed, LockLost
+from raftcoord.client.pollers.rounds import Round
 from raftcoord.contrib import sql
 from raftcoord.testing import MemoryCluster
 from tests.client.harness import WAIT_TIMEOUT
 from tests.cluster.harness import wait_for
 from tests.contrib.sql.databases import on, through
+from tests.contrib.sql.pollers.rounds import poll_once
 from tests.contrib.sql.programs import VARIANTS, effects, run
 
 
@@ -70,6 +72,16 @@ def test_loss_during_the_wait_for_the_row_is_noticed(database, rivals, cluster, 
     db.rollback()
     with pytest.raises(GuardFailed, match="is lost"):
         waiting.result()
+
+
+@through("sqlite", "sqlite async")
+def test_lost_round_does_not_call_its_function(database, variant, monkeypatch):
+    async def work(_):
+        pytest.fail("the function was called")
+
+    monkeypatch.setattr(Round, "_known_loss", lambda _: "its lease has ended")
+    with pytest.raises(GuardFailed, match="token 5 of tenants/a is lost"):
+        poll_once(database, variant, work)
 
 
 def test_lost_term_is_rejected_also_after_its_block(cluster, client):

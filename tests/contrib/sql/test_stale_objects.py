@@ -28,6 +28,7 @@ from raftcoord.client import Misused
 from raftcoord.contrib import sql
 from raftcoord.contrib.sql.orms import kept_objects, stored_rows
 from tests.contrib.sql.databases import execute, on, through
+from tests.contrib.sql.pollers.rounds import poll
 from tests.contrib.sql.programs import MYSQL, finish, run
 
 
@@ -497,3 +498,22 @@ def test_own_changes_in_place_are_no_conflict(session, skipped):
         skipped.options[str(n)] = n
         session.commit()
     assert len(session.scalar(select(Account.options).where(Account.id == 0))) == 4
+
+
+@sessions_on("postgres", "mariadb", "sqlite")
+def test_round_rereads_the_objects_of_its_session(database, variant, session):
+    stored(session, Account(id=1))
+
+    async def work(db):
+        getattr(db.connection, "sync_session", db.connection).expire_on_commit = False
+        account = await finish(db.connection.get(Account, 1))
+        await finish(db.connection.commit())
+        database.do("update accounts set cents = 90")
+
+        async def debit(_):
+            account.balance -= 10
+
+        await poll(db, debit)
+
+    run(database, variant, work)
+    assert database.do("select cents from accounts") == [(80,)]

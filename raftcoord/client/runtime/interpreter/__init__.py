@@ -18,7 +18,7 @@ know who holds a lock and when that holder is gone, and Python has no public API
 - **Has this cancellation arrived?** (`cancel_task`) Python 3.11's `wait_for` can drop it, and the
   task would work on without its lock.
 - **Run this after all exit functions** (`call_after_exit_functions`). They may still need locks.
-- **Is this a pool's process?** (`is_pool_process`, `call_before_target`) The pool ends it by
+- **Is this a pool's process?** (`is_pool_process`) The pool ends it by
   SIGTERM and waits, and our handler would postpone that end until a call in C has returned.
 
 An uncertain answer keeps the lock, and the client only warns. Other packages treat a frame as an
@@ -31,7 +31,7 @@ from raftcoord.client.runtime.interpreter.last_exit import (
     is_last_call_due,
 )
 from raftcoord.client.runtime.interpreter.main_thread import call_in_main_thread, is_unhandled
-from raftcoord.client.runtime.interpreter.pools import call_before_target, is_pool_process
+from raftcoord.client.runtime.interpreter.pools import is_pool_process
 from raftcoord.client.runtime.interpreter.stacks import (
     CallSite,
     Stack,
@@ -58,7 +58,6 @@ __all__ = [
     "Stack",
     "StopEvent",
     "call_after_exit_functions",
-    "call_before_target",
     "call_in_main_thread",
     "cancel_task",
     "current_stack",
