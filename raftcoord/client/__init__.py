@@ -14,6 +14,7 @@ The implementation, from top to bottom:
 - `extensions`: what `cli`, `contrib` and `testing` need beyond the public classes.
 - `sync`, `aio`: the public classes, thin wrappers around the rest.
 - `core`: wires the components of one client together.
+- `keeper`: the locks of blocks that outlast `close`.
 - `options`, `json_values`: option types, and the validation of options and values.
 - `keys`, `locks`, `rings`, `transactions`, `watches`: one feature each.
 - `step_results`: results of steps that JSON would change, and the errors of reading them.

@@ -29,7 +29,6 @@ Other modules:
 - `askers`: the task for which a helper task acquires or releases.
 - `holds`, `orphans`: the caller of each acquire, and the release of locks whose caller is gone.
 - `closing`: the wait of `close` for the blocks of other threads and tasks.
-- `keeper`: the locks of the blocks that outlast `close`.
 - `waits`: `Lock.cancel`, which ends states 1 to 3 from another thread.
 - `elections`: election values, the rule of `Election.run`, and `once`.
 """

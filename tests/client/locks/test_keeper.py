@@ -9,9 +9,8 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from raftcoord.client import LockLost, LockTimeout, Misused, leases
+from raftcoord.client import LockLost, LockTimeout, Misused, keeper, leases
 from raftcoord.client.aio import locks as async_locks
-from raftcoord.client.locks import keeper
 from raftcoord.client.runtime import exits
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.sync import locks as sync_locks
