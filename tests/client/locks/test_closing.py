@@ -13,6 +13,7 @@ from raftcoord.client import AsyncClient, LockLost, Misused
 from raftcoord.client.runtime import exits
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, drive
 from tests.client.helpers import DAEMON_IN_BLOCK
+from tests.client.locks.closing import Step, close
 from tests.project.runner import ROOT
 
 
@@ -20,27 +21,6 @@ from tests.project.runner import ROOT
 def _wait_without_limit(monkeypatch):
     """Make a needless wait fail the test."""
     monkeypatch.setattr(exits, "STOP_TIMEOUT", 3_600)
-
-
-class Step:
-    """Work in a block that goes on after the loss of its lock, until `may_end`."""
-
-    def __init__(self, driver):
-        self.driver = driver
-        self.grants = []
-        self.may_end = False
-
-    async def __call__(self, grant):
-        self.grants.append(grant)
-        try:
-            await self.driver.until(grant.lost.is_set)
-        finally:
-            await self.driver.until(lambda: self.may_end)
-
-    async def in_block(self, manager):
-        with pytest.raises(LockLost, match="client is closing"):
-            async with self.driver.inside(manager) as grant:
-                await self(grant)
 
 
 async def in_lock(driver, step):
@@ -55,10 +35,6 @@ async def in_election(driver, step):
     work = step if isinstance(driver, AsyncDriver) else lambda term: drive(step(term))
     with pytest.raises(Misused, match="closed"):
         await driver.call(driver.client.election("a").run(work))
-
-
-async def close(driver):
-    await driver.call(driver.client.close())
 
 
 @pytest.mark.parametrize("holder", [in_lock, in_grant, in_election])

@@ -15,7 +15,7 @@ from raftcoord.client.runtime import exits
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.sync import locks as sync_locks
 from tests.client.harness import WAIT_TIMEOUT
-from tests.client.locks.test_closing import Step, close
+from tests.client.locks.closing import Step, close
 from tests.project.runner import ROOT
 
 

@@ -14,7 +14,7 @@ from raftcoord.client.locks import fast_path, locker, release
 from raftcoord.client.locks.closing import OpenBlocks
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, drive
 from tests.client.helpers import DAEMON_IN_BLOCK
-from tests.client.locks.test_closing import close
+from tests.client.locks.closing import close
 from tests.project.runner import ROOT
 
 

@@ -5,7 +5,7 @@ from typing import Any
 from tests.client.harness import Driver
 from tests.client.members.workers import Worker
 from tests.client.pollers.helpers import Tenants
-from tests.contrib.sql.test_lost_grants import passes
+from tests.contrib.sql.fencing import passes
 
 
 class Keeping(Worker):

@@ -1,9 +1,8 @@
 """A fence rejects a holder whose client knows of its loss, although no later token is stored."""
 
 import os
-import sqlite3
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import suppress
 from queue import SimpleQueue
 
 import pytest
@@ -15,6 +14,7 @@ from raftcoord.testing import MemoryCluster
 from tests.client.harness import WAIT_TIMEOUT
 from tests.cluster.harness import wait_for
 from tests.contrib.sql.databases import on, through
+from tests.contrib.sql.fencing import passes
 from tests.contrib.sql.pollers.rounds import poll_once
 from tests.contrib.sql.programs import VARIANTS, effects, run
 
@@ -29,14 +29,6 @@ def cluster():
 def client(cluster):
     with cluster.client() as made:
         yield made
-
-
-def passes(grant):
-    """Return whether the fence of an empty database accepts the grant."""
-    with closing(sqlite3.connect(":memory:")) as db, suppress(GuardFailed):
-        sql.fence(db, grant)
-        return True
-    return False
 
 
 def lose(cluster, grant):
