@@ -34,12 +34,14 @@ class Block:
         caller: see `current_caller`.
         grant: the latest grant of that caller; None while the block waits for the lock.
         is_entered: whether that wait has ended.
+        is_left: whether `__exit__` has begun. The next block can end before that returns.
     """
 
     def __init__(self, retries: LockRetries) -> None:
         self.caller = current_caller()
         self.grant: Grant | None = None
         self.is_entered = False
+        self.is_left = False
         self._retries = retries
         self._wake: Callable[[], object] = lambda: None
 

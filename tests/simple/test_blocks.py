@@ -268,6 +268,32 @@ def test_another_thread_ends_a_block_while_the_next_one_waits(
     wait_for(has_no_threads, "the end of the renewals")
 
 
+def test_another_thread_ends_a_block_during_the_slow_release_of_the_last(world: World) -> None:
+    lock = world.lock()
+    may_acquire = threading.Event()
+    acquire, release = lock.acquire, lock.release
+
+    def acquire_late() -> bool:
+        vars(lock).pop("acquire")
+        may_acquire.wait(30)
+        return acquire()
+
+    def release_slowly() -> None:
+        vars(lock).pop("release")
+        release()
+        may_acquire.set()
+        overtaken.result()
+        other.submit(lock.__exit__, None, None, None).result()
+
+    vars(lock).update(acquire=acquire_late, release=release_slowly)
+    with ThreadPoolExecutor(1) as pool, ThreadPoolExecutor(1) as other:
+        overtaken = pool.submit(lock.__enter__)
+        wait_for(lambda: "acquire" not in vars(lock), "the first block's wait")
+        with lock:
+            pass
+    assert world.holders() == []
+
+
 def test_a_dropped_block_is_not_renewed(world: World) -> None:
     ExitStack().enter_context(world.lock())
     gc.collect()

@@ -1,9 +1,11 @@
 """A block whose lock was held to its end succeeds, even if the cluster cannot take the release."""
 
+from contextlib import nullcontext
+
 import pytest
 
 from raftcoord.client import LockLost, Unavailable
-from raftcoord.client.locks import fast_path, locker, sweeper
+from raftcoord.client.locks import fast_path, grants, locker, sweeper
 from raftcoord.errors import Forbidden, OutcomeUnknown, RateLimited
 
 OUTAGES = [Unavailable("down"), OutcomeUnknown("silent"), RateLimited("busy")]
@@ -63,4 +65,20 @@ def test_block_raises_a_rejection_of_its_release(driver, fail_release):
                 pass
 
     fail_release(Forbidden("no role"))
+    driver.run(scenario)
+
+
+@pytest.mark.parametrize(("delay", "is_loss"), [(601, False), (0, True)])
+def test_expiry_during_the_release_is_no_loss(driver, monkeypatch, delay, is_loss):
+    async def find_it_gone(*_):
+        monkeypatch.setattr(grants, "now", lambda now=grants.now: now() + delay)
+        return False
+
+    async def scenario(driver):
+        with pytest.raises(LockLost) if is_loss else nullcontext():
+            async with driver.inside(driver.client.lock("a", ttl=600)):
+                pass
+
+    monkeypatch.setattr(fast_path.FastRelease, "send", lambda _: False)
+    monkeypatch.setattr(locker, "release", find_it_gone)
     driver.run(scenario)

@@ -69,6 +69,18 @@ def test_max_instances_counts_all_processes(processes, limit, name):
     processes.start(600, name=f"{name}2")
 
 
+def test_closing_the_client_keeps_the_permit_of_a_running_job(processes, monkeypatch):
+    monkeypatch.setattr("raftcoord.client.runtime.exits.STOP_TIMEOUT", 0.05)
+    clients = [processes.cluster.client(), processes.cluster.client()]
+    monkeypatch.setattr(processes.cluster, "client", iter(clients).__next__)
+    processes.start(0)
+    clients[0].close()
+    assert clients[1].lock(KEY, limit=1).try_lock() is None
+    processes.finish.release()
+    with clients[1], clients[1].lock(KEY, limit=1):
+        pass
+
+
 def test_permit_is_kept_between_overdue_runs_and_then_released(processes, monkeypatch):
     permits = []
 

@@ -88,6 +88,13 @@ class Seat(Base):
     account: Mapped[int | None] = mapped_column(ForeignKey("accounts.id"))
 
 
+class Ride(Base):
+    __tablename__ = "rides"
+    id: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    driver_id: Mapped[int | None] = mapped_column(ForeignKey("accounts.id"))
+    driver: Mapped[Account | None] = relationship()
+
+
 class Page(Base):
     __tablename__ = "pages"
     id: Mapped[int] = mapped_column(primary_key=True)
@@ -350,6 +357,14 @@ def test_rows_are_read_in_batches_and_expired_ones_not_at_all(
     assert len(queries) == 2 * 3
 
 
+@on("sqlite")
+def test_column_that_a_new_object_has_omitted_is_reread(database, session):
+    (seat,) = stored(session, Seat(line="a", number=1))
+    database.do("update seats set account = 7")
+    fence(session)
+    assert seat.account == 7
+
+
 @pytest.fixture
 def low_limit(monkeypatch):
     monkeypatch.setattr(kept_objects, "MAX_KEPT", 2)
@@ -413,6 +428,23 @@ def test_flush_of_a_skipped_object_loses_no_update(database, variant, engine, lo
 
     run(database, variant, work)
     assert database.do("select cents from accounts order by id") == [(99,), (99,), (90,)]
+
+
+@on("sqlite")
+def test_relationship_of_a_skipped_object_loses_no_update(database, session, low_limit):
+    driver, _ = stored(session, Account(id=1), Account(id=2))
+    rides = stored(session, *(Ride(id=n, driver_id=None) for n in range(3)))
+    fence(session)
+    session.commit()
+    database.do("update rides set driver_id = 2 where id = 1")
+    fence(session)
+    rides[0].driver = driver
+    session.flush()
+    rides[0].driver = None
+    session.flush()
+    rides[1].driver = driver
+    with pytest.raises(Misused, match=r"Ride\.driver_id"):
+        session.flush()
 
 
 def after_another_flush(session, account):

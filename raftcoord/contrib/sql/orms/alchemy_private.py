@@ -92,6 +92,11 @@ def expire_alone(state: Any, session: Any) -> None:
     state.parents = parents  # or a flush would take a child that has been moved for an orphan
 
 
+def defers(state: Any, name: str) -> bool:
+    """Return whether a query's option, such as `load_only`, has deferred an attribute."""
+    return name in _private(state, "callables")
+
+
 def doubt_existence(state: Any, key: str) -> None:
     """Make `Session.get` look for an object's row, but keep its attributes readable.
 

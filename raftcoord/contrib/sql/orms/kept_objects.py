@@ -149,14 +149,25 @@ def _check_flush(session: Any, *_: object) -> None:
     for mapper, skipped in by_mapper.items():
         _check_class(kept.skipped[mapper].connection, mapper, skipped)
     for state, last in rereads.items():
-        last.written |= state.manager.keys() - state.unmodified
+        last.written |= _modified(state)
+
+
+def _modified(state: Any) -> set[str]:
+    """Return the modified attributes, and the foreign keys that the flush sets for them."""
+    mapper = state.mapper
+    names: set[str] = state.manager.keys() - state.unmodified
+    for relationship in mapper.relationships:
+        if relationship.key in names and relationship.direction.name == "MANYTOONE":
+            keys = (column for _, column in relationship.synchronize_pairs)
+            names |= {mapper.get_property_by_column(key).key for key in keys}
+    return names
 
 
 def _check_class(connection: Any, mapper: Any, skipped: dict[Any, _Reread]) -> None:
     columns = stored_rows.columns_of(mapper)
     former = {}
     for state, last in skipped.items():
-        names = columns.keys() - state.unmodified - last.written
+        names = (columns.keys() & _modified(state)) - last.written
         values = {name: _former_value(state, name, last) for name in names}
         if known := {name: value for name, value in values.items() if value is not _UNKNOWN}:
             former[state] = known
