@@ -15,10 +15,11 @@ _RETENTIONS: Final = {
     "month": 32 * _DAY,
     "quarter": 93 * _DAY,
 }
-# Only these forms count: a slot like `202701` or `2027` may well be a customer's number.
+# Only these forms count, with or without leading zeros: a slot like `202701` or `2027` may well be
+# a customer's number.
 _PERIOD: Final = re.compile(
-    r"(?<!\d)20\d\d-"
-    r"(?:(?P<date>\d\d-\d\d)|(?P<week>W\d\d)|(?P<month>0[1-9]|1[0-2])|(?P<quarter>Q[1-4]))\Z",
+    r"(?<!\d)20\d\d(?:-(?P<date>\d\d?-\d\d?)|-?(?P<week>W\d\d?)"
+    r"|-(?P<month>0?[1-9]|1[0-2])|-?(?P<quarter>Q[1-4]))\Z",
     re.ASCII,
 )
 

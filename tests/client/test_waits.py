@@ -32,7 +32,7 @@ import asyncio
 import socket
 import threading
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any
 from unittest.mock import Mock
 
@@ -101,14 +101,16 @@ def test_a_frozen_node_ends_every_call(
 
 
 @pytest.mark.parametrize("name", BLOCKS)
-def test_a_frozen_node_ends_a_block(name: str) -> None:
+def test_a_frozen_node_ends_a_block(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     async def block(client: AsyncClient) -> None:
         async with BLOCKS[name](client):
             world.loop.pause("n1")
 
-    error = Unavailable if name == "lock" else OutcomeUnknown  # a release reports its last attempt
-    with virtual_world() as world, pytest.raises(error):
+    monkeypatch.setattr("raftcoord.client.locks.grants._log", log := Mock())
+    is_lock = name == "lock"  # its work is done, so a failed release is only logged
+    with virtual_world() as world, nullcontext() if is_lock else pytest.raises(OutcomeUnknown):
         world.run(block)
+    assert log.warning.call_count == is_lock
 
 
 def test_a_frozen_node_ends_a_lease() -> None:

@@ -64,7 +64,15 @@ def poll(tenant, db):
 WITHOUT_FENCE = """
 from unittest.mock import patch
 
-patch("raftcoord.contrib.sql.database.fence_of", return_value=None).start()
+from raftcoord.contrib.sql.rounds import polled
+
+
+def without_fence(db, fences, timeout, writes):
+    return polled(db, [], timeout, writes=writes)
+
+
+patch("raftcoord.contrib.sql.database.polled", without_fence).start()
+patch("raftcoord.contrib.sql.database.reject_if_lost").start()
 """
 CHECK = '''
 import os

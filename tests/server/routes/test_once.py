@@ -88,6 +88,7 @@ async def test_a_slot_is_read_listed_and_forgotten() -> None:
 @in_loop
 async def test_default_retention_outlasts_the_period_in_the_name() -> None:
     hours = {"2027-01-31": 26, "2027-W05": 8 * 24, "eu:2027-01": 32 * 24, "2027-Q1": 93 * 24}
+    hours |= {"2027-1-5": 26, "2027-W5": 8 * 24, "2027-1": 32 * 24, "2027Q1": 93 * 24}
     undated = ("disk-full", "202701", "2027", "2027-13", "12027-01", "2027-01-31T08", "2027-Q5")
     async with served() as server:
         for slot, expected in (hours | dict.fromkeys(undated, 24)).items():

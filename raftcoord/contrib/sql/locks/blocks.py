@@ -7,8 +7,10 @@ does not cancel a task, which could be committing, and the release does not wait
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
+import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import (
     AsyncExitStack,
@@ -28,6 +30,7 @@ from raftcoord.contrib.sql.fences import _parse
 from raftcoord.contrib.sql.locks import atomic, sessions
 from raftcoord.contrib.sql.locks.losses import ensure_kept, explaining_fence
 from raftcoord.contrib.sql.locks.managers import ASYNCHRONOUS, BLOCKING, AsyncBlock, Block
+from raftcoord.contrib.sql.locks.nesting import outermost
 from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.contrib.sql.orms import stale_objects
 from raftcoord.contrib.sql.orms.state import check_autocommit
@@ -46,7 +49,7 @@ _MAY_HAVE_COMMITTED: Final = (
     "The connection was lost after the lock's block, so its work may have committed: check that"
     " before you repeat it"
 )
-_NESTED: Final = "Database.lock is not reentrant: pass the outer block's connection on"
+_NESTED: Final = "Database.lock is not reentrant: inside a lock that you hold, call sql.fence"
 _log = logging.getLogger("raftcoord.client")
 
 
@@ -136,7 +139,8 @@ def _locked(source: Source, lock: Lock, lock_of: atomic.LockOf) -> Iterator[Any]
         with atomic.joined(django, lock._spec.names, lock_of):
             yield django
         return
-    with _Commit(lock._spec) as commit, lock as grant:
+    caller = threading.current_thread()
+    with outermost(source, caller), _Commit(lock._spec) as commit, lock as grant:
         commit.is_acquired = True
         opening = source.open()
         manager = connected(opening, f"use {ASYNCHRONOUS}")
@@ -155,7 +159,7 @@ def _locked(source: Source, lock: Lock, lock_of: atomic.LockOf) -> Iterator[Any]
 
 @asynccontextmanager
 async def _async_locked(source: Source, lock: AsyncLock) -> AsyncIterator[Any]:
-    with _Commit(lock._spec) as commit:
+    with outermost(source, asyncio.current_task()), _Commit(lock._spec) as commit:
         grant = await lock.acquire()
         commit.is_acquired = True
         try:

@@ -1,7 +1,7 @@
 """Ends a SQLAlchemy session's own transaction after the block of `Database.lock`.
 
-The library commits beneath the session. Its commit listeners would never run, and a scoped session,
-which the request goes on using, would keep its connection and the old values of its objects.
+The library commits beneath the session. Its commit listeners would never run, a scoped session
+would keep its connection, and objects would carry their old values into a later block.
 """
 
 from __future__ import annotations
@@ -32,8 +32,7 @@ async def ended(source: Source, connection: Any) -> AsyncIterator[None]:
             with suppress(Exception):  # it must not hide the block's exception
                 await alchemy.call(session.rollback, is_async=is_async(connection))
         raise
-    commit = partial(_commit, session, stays_open=source.is_scoped)
-    await alchemy.call(commit, is_async=is_async(connection))
+    await alchemy.call(partial(_commit, session), is_async=is_async(connection))
 
 
 async def before_commit(connection: Any) -> None:
@@ -44,12 +43,10 @@ async def before_commit(connection: Any) -> None:
         await alchemy.call(listeners, is_async=is_async(connection))
 
 
-def _commit(session: Any, *, stays_open: bool) -> None:
+def _commit(session: Any) -> None:
     """Commit the session's empty transaction, without a second call of `before_commit`."""
     listeners = session.dispatch.before_commit
-    expires = session.expire_on_commit
     session.dispatch.before_commit = lambda _: None
-    session.expire_on_commit = expires and stays_open  # a closed one cannot load its objects again
     try:
         session.commit()
     except Exception:
@@ -58,7 +55,6 @@ def _commit(session: Any, *, stays_open: bool) -> None:
         raise
     finally:
         session.dispatch.before_commit = listeners
-        session.expire_on_commit = expires
 
 
 def _blocking(connection: Any) -> Any:

@@ -39,6 +39,7 @@ class Alchemy(Orm):
     remedy_for_transaction = (
         "SQLAlchemy begins one at the first query, such as that for the current user. Call commit()"
         " or rollback() on the session or connection before the block, or give the block its own."
+        " Reading an object's attribute after that begins another one."
         " If a hook begins it, pass the session itself, before its first use"
     )
 

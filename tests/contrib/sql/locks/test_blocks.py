@@ -4,12 +4,20 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, contextmanager
+from contextvars import copy_context
 
 import pytest
-from sqlalchemy import event
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
+from sqlalchemy import Column, Integer, event
+from sqlalchemy.orm import (
+    DeclarativeBase,
+    Mapped,
+    mapped_column,
+    registry,
+    scoped_session,
+    sessionmaker,
+)
 
-from raftcoord.client import AlreadyHeld, AsyncClient, GuardFailed, LockLost, Malformed, Misused
+from raftcoord.client import AsyncClient, GuardFailed, LockLost, Malformed, Misused
 from raftcoord.contrib import sql
 from tests.cluster.harness import wait_for
 from tests.contrib.sql import sources
@@ -249,17 +257,63 @@ def test_cancellation_rolls_back_and_releases(database, raftcoord_cluster):
 
 
 @on("sqlite")
-def test_nested_block_of_the_same_name_is_rejected(database, raftcoord_client):
+@pytest.mark.parametrize("variant", ["", "async"])
+@pytest.mark.parametrize("inner", ["bolt", "nut"])
+def test_nested_block_is_rejected(database, variant, inner, raftcoord_cluster):
+    async def work(shop):
+        with pytest.raises(Misused, match="pass all names to one call"):
+            async with shop.lock("bolt"), shop.lock(inner):
+                pass
+        async with shop.lock(inner) as db:
+            await Program(db, variant).work("next")
+
+    visit(raftcoord_cluster, database, sources.sessions, variant, work)
+    assert effects(database) == ["next"]
+
+
+@on("postgres")
+@pytest.mark.parametrize("inherits", [False, True])
+def test_block_beside_another_is_not_nested(database, raftcoord_client, inherits):
+    def sell():
+        with shop.lock(raftcoord_client, "nut"):
+            return True
+
     shop = sql.Database(database.connect)
-    with shop.lock(raftcoord_client, "bolt"), pytest.raises(AlreadyHeld):
-        shop.lock(raftcoord_client, "bolt").__enter__()
+    first, request = shop.lock(raftcoord_client, "bolt"), copy_context()
+    request.run(first.__enter__)
+    if inherits:
+        with ThreadPoolExecutor() as pool:
+            assert pool.submit(request.copy().run, sell).result()
+    else:  # the same thread serves another request
+        assert sell()
+    first.__exit__(None, None, None)
+
+
+@on("sqlite")
+@pytest.mark.parametrize("attach", ["add", "merge"])
+def test_object_of_an_earlier_block_is_read_again(database, raftcoord_client, attach):
+    @registry().mapped
+    class Part:
+        __tablename__ = "parts"
+        id = Column(Integer, primary_key=True)
+        pieces = Column(Integer)
+
+    Part.__table__.create(engine := database.engine())
+    shop = sql.Database(sessionmaker(engine))
+    with shop.lock(raftcoord_client, "bolt") as session:
+        session.add(part := Part(id=1, pieces=100))
+    with shop.lock(raftcoord_client, "bolt") as session:
+        session.get(Part, 1).pieces -= 30
+    with shop.lock(raftcoord_client, "bolt") as session:
+        (getattr(session, attach)(part) or part).pieces -= 10
+    assert database.do("select pieces from parts") == [(60,)]
 
 
 @on("sqlite")
 @pytest.mark.usefixtures("tables")
-def test_session_runs_its_listeners_and_keeps_its_objects(database, raftcoord_client):
+def test_session_runs_its_listeners_and_can_keep_its_objects(database, raftcoord_client):
     seen = []
-    maker = sessionmaker(database.engine())
+    maker = sessionmaker(database.engine(), expire_on_commit=False)
     event.listen(maker, "after_commit", lambda _: seen.append(effects(database)))
     with sql.Database(maker).lock(raftcoord_client, "bolt") as session:
         session.add(effect := Effect(action="sold"))

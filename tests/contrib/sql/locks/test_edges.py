@@ -154,10 +154,10 @@ def test_wrong_statement_is_rejected(database, raftcoord_cluster, raftcoord_clie
 
 
 @on("sqlite")
-def test_nested_block_says_what_to_do(database, raftcoord_client):
+def test_block_inside_a_held_lock_says_what_to_do(database, raftcoord_client):
     shop = sql.Database(database.connect)
     with pytest.raises(AlreadyHeld) as raised:
-        with shop.lock(raftcoord_client, "bolt"), shop.lock(raftcoord_client, "bolt"):
+        with raftcoord_client.lock("bolt"), shop.lock(raftcoord_client, "bolt"):
             pass
     (note,) = raised.value.__notes__
     assert "not reentrant" in note
