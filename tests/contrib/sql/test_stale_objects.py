@@ -93,6 +93,13 @@ class Ride(Base):
     id: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
     driver_id: Mapped[int | None] = mapped_column(ForeignKey("accounts.id"))
     driver: Mapped[Account | None] = relationship()
+    tour_id: Mapped[int | None] = mapped_column(ForeignKey("tours.id"))
+
+
+class Tour(Base):
+    __tablename__ = "tours"
+    id: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    rides: Mapped[list[Ride]] = relationship()
 
 
 class Page(Base):
@@ -444,6 +451,25 @@ def test_relationship_of_a_skipped_object_loses_no_update(database, session, low
     session.flush()
     rides[1].driver = driver
     with pytest.raises(Misused, match=r"Ride\.driver_id"):
+        session.flush()
+
+
+@on("sqlite")
+@pytest.mark.parametrize("is_new", [False, True])
+def test_collection_with_a_skipped_object_loses_no_update(database, session, low_limit, is_new):
+    own, _ = stored(session, Tour(id=1), Tour(id=2))
+    rides = stored(session, *(Ride(id=n, tour_id=None) for n in range(3)))
+    fence(session)
+    session.commit()
+    database.do("update rides set tour_id = 2 where id = 1")
+    fence(session)
+    own.rides.append(rides[0])
+    session.flush()
+    if is_new:
+        session.add(Tour(id=3, rides=[rides[1]]))
+    else:
+        own.rides.append(rides[1])
+    with pytest.raises(Misused, match=r"Ride\.tour_id"):
         session.flush()
 
 

@@ -54,7 +54,11 @@ _log = logging.getLogger("raftcoord.client")
 
 
 def block(
-    source: Source, client: Client | AsyncClient, names: tuple[str, ...], options: LockOptions
+    database: object,
+    source: Source,
+    client: Client | AsyncClient,
+    names: tuple[str, ...],
+    options: LockOptions,
 ) -> Block | AsyncBlock:
     """Check the arguments of `Database.lock`, and return its context manager."""
     _check_client(source, client)
@@ -62,9 +66,9 @@ def block(
     lock = client.lock(*names, **options)
     _check_options(lock._spec, options)
     if isinstance(lock, AsyncLock):
-        return AsyncBlock(_async_locked(source, lock))
+        return AsyncBlock(_async_locked(database, source, lock))
     assert isinstance(client, Client)
-    return Block(_locked(source, lock, lambda names: client.lock(*names, **options)))
+    return Block(_locked(database, source, lock, lambda names: client.lock(*names, **options)))
 
 
 def _check_client(source: Source, client: object) -> None:
@@ -113,6 +117,10 @@ class _Commit:
         """Record that the work has committed."""
         self._has_committed = True
 
+    def is_recorded(self) -> bool:
+        """Return whether the work has committed."""
+        return self._has_committed
+
     def __enter__(self) -> Self:
         return self
 
@@ -134,13 +142,14 @@ class _Commit:
 
 
 @contextmanager
-def _locked(source: Source, lock: Lock, lock_of: atomic.LockOf) -> Iterator[Any]:
+def _locked(database: object, source: Source, lock: Lock, lock_of: atomic.LockOf) -> Iterator[Any]:
     if (django := atomic.open_transaction(source)) is not None:
         with atomic.joined(django, lock._spec.names, lock_of):
             yield django
         return
     caller = threading.current_thread()
-    with outermost(source, caller), _Commit(lock._spec) as commit, lock as grant:
+    commit = _Commit(lock._spec)
+    with outermost(database, caller, commit.is_recorded), commit, lock as grant:
         commit.is_acquired = True
         opening = source.open()
         manager = connected(opening, f"use {ASYNCHRONOUS}")
@@ -158,8 +167,9 @@ def _locked(source: Source, lock: Lock, lock_of: atomic.LockOf) -> Iterator[Any]
 
 
 @asynccontextmanager
-async def _async_locked(source: Source, lock: AsyncLock) -> AsyncIterator[Any]:
-    with outermost(source, asyncio.current_task()), _Commit(lock._spec) as commit:
+async def _async_locked(database: object, source: Source, lock: AsyncLock) -> AsyncIterator[Any]:
+    commit = _Commit(lock._spec)
+    with outermost(database, asyncio.current_task(), commit.is_recorded), commit:
         grant = await lock.acquire()
         commit.is_acquired = True
         try:

@@ -5,19 +5,19 @@ requests. A context variable alone cannot either, because a task or thread may i
 of a block that it runs beside. So a block counts as the outer one only if both agree.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 
 from raftcoord.client import Misused
-from raftcoord.contrib.sql.sources import Source
 
 
 @dataclass(slots=True)
 class _Block:
-    source: Source
+    database: object
     caller: object
+    has_committed: Callable[[], bool]
     is_open: bool = True
 
 
@@ -25,17 +25,20 @@ _blocks: ContextVar[tuple[_Block, ...]] = ContextVar("raftcoord.sql.blocks", def
 
 
 @contextmanager
-def outermost(source: Source, caller: object) -> Iterator[None]:
+def outermost(
+    database: object, caller: object, has_committed: Callable[[], bool]
+) -> Iterator[None]:
     """Enclose a block. Raise Misused if the caller, a thread or a task, is inside another one."""
-    others = [each for each in _blocks.get() if each.is_open]
-    if any(each.source is source and each.caller is caller for each in others):
+    # The hooks that follow a commit run before the block's end, and may begin another one.
+    others = [each for each in _blocks.get() if each.is_open and not each.has_committed()]
+    if any(each.database == database and each.caller is caller for each in others):
         text = (
-            f"a block of {source.label} is open already, and an inner block would commit even if"
+            f"a block of {database} is open already, and an inner block would commit even if"
             " the outer one rolled back: pass all names to one call of lock(), and pass that"
             " block's connection on"
         )
         raise Misused(text, reason="nested")
-    block = _Block(source, caller)
+    block = _Block(database, caller, has_committed)
     _blocks.set((*others, block))
     try:
         yield

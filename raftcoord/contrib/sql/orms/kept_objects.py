@@ -139,35 +139,45 @@ def _warn_once(mapper: Any) -> None:
 def _check_flush(session: Any, *_: object) -> None:
     """Raise Misused if a flush would overwrite a change that a fence has skipped."""
     kept = _sessions[session]
-    changed = map(import_module("sqlalchemy").inspect, session.dirty)
-    rereads = {state: kept.rereads[state] for state in changed if state in kept.rereads}
+    modified = _modified(session)
+    rereads = {state: kept.rereads[state] for state in modified if state in kept.rereads}
     by_mapper: dict[Any, dict[Any, _Reread]] = defaultdict(dict)
     for state, last in rereads.items():
         transaction = kept.skipped.get(state.mapper)
         if transaction is not None and transaction.is_active and last.transaction < kept.count:
             by_mapper[state.mapper][state] = last
     for mapper, skipped in by_mapper.items():
-        _check_class(kept.skipped[mapper].connection, mapper, skipped)
+        _check_class(kept.skipped[mapper].connection, mapper, skipped, modified)
     for state, last in rereads.items():
-        last.written |= _modified(state)
+        last.written |= modified[state]
 
 
-def _modified(state: Any) -> set[str]:
-    """Return the modified attributes, and the foreign keys that the flush sets for them."""
-    mapper = state.mapper
-    names: set[str] = state.manager.keys() - state.unmodified
-    for relationship in mapper.relationships:
-        if relationship.key in names and relationship.direction.name == "MANYTOONE":
-            keys = (column for _, column in relationship.synchronize_pairs)
-            names |= {mapper.get_property_by_column(key).key for key in keys}
-    return names
+def _modified(session: Any) -> dict[Any, set[str]]:
+    """Return each state's modified attributes, and the foreign keys that the flush will set."""
+    inspect = import_module("sqlalchemy").inspect
+    modified: dict[Any, set[str]] = defaultdict(set)
+    for state in map(inspect, (*session.dirty, *session.new)):
+        names = state.manager.keys() - state.unmodified
+        modified[state] |= names
+        for relationship in state.mapper.relationships:
+            direction = relationship.direction.name
+            if relationship.key not in names or direction == "MANYTOMANY":
+                continue
+            history = state.attrs[relationship.key].history
+            moved = [each for each in (*history.added, *history.deleted) if each is not None]
+            for child in [state] if direction == "MANYTOONE" else map(inspect, moved):
+                for _, column in relationship.synchronize_pairs:
+                    modified[child].add(child.mapper.get_property_by_column(column).key)
+    return modified
 
 
-def _check_class(connection: Any, mapper: Any, skipped: dict[Any, _Reread]) -> None:
+def _check_class(
+    connection: Any, mapper: Any, skipped: dict[Any, _Reread], modified: dict[Any, set[str]]
+) -> None:
     columns = stored_rows.columns_of(mapper)
     former = {}
     for state, last in skipped.items():
-        names = (columns.keys() & _modified(state)) - last.written
+        names = (columns.keys() & modified[state]) - last.written
         values = {name: _former_value(state, name, last) for name in names}
         if known := {name: value for name, value in values.items() if value is not _UNKNOWN}:
             former[state] = known

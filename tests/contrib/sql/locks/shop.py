@@ -19,10 +19,9 @@ class Shop:
     def __init__(self, source: Any, client: Client | AsyncClient) -> None:
         self.source = source
         self.client = client
-        self._database = sql.Database(source)
 
     def lock(self, *names: str, **options: Any) -> AbstractAsyncContextManager[Any]:
-        block = self._database.lock(self.client, *names, **options)
+        block = sql.Database(self.source).lock(self.client, *names, **options)
         return block if isinstance(self.client, AsyncClient) else awaitable(block)
 
 

@@ -271,6 +271,19 @@ def test_nested_block_is_rejected(database, variant, inner, raftcoord_cluster):
     assert effects(database) == ["next"]
 
 
+@on("sqlite")
+def test_listener_may_open_a_block_after_the_commit(database, raftcoord_client):
+    def reorder(_):
+        with shop.lock(raftcoord_client, "orders"):
+            done.append("reorder")
+
+    done = []
+    shop = sql.Database(sessionmaker(database.engine()))
+    with shop.lock(raftcoord_client, "bolt") as session:
+        event.listen(session, "after_commit", reorder)
+    assert done == ["reorder"]
+
+
 @on("postgres")
 @pytest.mark.parametrize("inherits", [False, True])
 def test_block_beside_another_is_not_nested(database, raftcoord_client, inherits):
