@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from raftcoord.client.errors import Misused
 from raftcoord.client.leases import Lease
+from raftcoord.client.locks.closing import CLOSING
 from raftcoord.client.locks.orphans import Orphans
 from raftcoord.client.locks.registry import HeldLock, LockRegistry
 from raftcoord.client.locks.release import RETRY_DELAY, release, withdraw
@@ -36,6 +37,12 @@ class _Stray(NamedTuple):
     @property
     def paths(self) -> list[str]:
         return [f"{self.kind}/{name}" for name in self.names]
+
+    def is_kept(self, path: str) -> bool:
+        """Return whether a closing client keeps this lock, although it has left the registry."""
+        locks = (each for each in self.lease.resources() if isinstance(each, HeldLock))
+        kept = (held for held in locks if held.lost == CLOSING and held.owner == self.owner)
+        return any(path in held.paths for held in kept)
 
 
 class Sweeper:
@@ -101,7 +108,7 @@ class Sweeper:
         """Withdraw whatever the program does not hold, and end the claim."""
         try:
             for name, path in zip(stray.names, stray.paths, strict=True):
-                if self._registry.get(stray.owner, path) is None:
+                if self._registry.get(stray.owner, path) is None and not stray.is_kept(path):
                     await withdraw(self._connection, stray.kind, name, stray.owner, stray.lease)
         finally:
             self._registry.unclaim(stray.owner, stray.paths)

@@ -11,11 +11,13 @@ import pytest
 
 from raftcoord.client import LockLost, LockTimeout, Misused, keeper, leases
 from raftcoord.client.aio import locks as async_locks
+from raftcoord.client.locks.closing import CLOSING
 from raftcoord.client.runtime import exits
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.sync import locks as sync_locks
 from tests.client.harness import WAIT_TIMEOUT
 from tests.client.locks.closing import Step, close
+from tests.cluster.harness import wait_for
 from tests.project.runner import ROOT
 
 
@@ -97,6 +99,17 @@ def test_grant_of_an_interrupted_acquire_is_released(cluster):
         client.close()
         assert cluster.holders("a")
         assert cluster.holders("b") == []
+
+
+def test_check_for_a_lost_request_spares_the_lock_of_a_block(cluster):
+    client = cluster.client()
+    with pytest.raises(LockLost), client, client.lock("a") as grant:  # noqa: PT012
+        core, held = client._core, grant._held
+        held.mark_lost(CLOSING)  # as `close` does before it waits for the block
+        assert core.registry.claim(held.owner, held.paths)
+        core.sweeper.clean("locks", ["a"], held.owner, held.lease)
+        wait_for(lambda: not core.sweeper.is_cleaning(held.owner), "the check")
+        assert cluster.holders("a")
 
 
 def test_block_that_closes_its_client_keeps_its_lock(driver):

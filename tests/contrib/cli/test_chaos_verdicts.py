@@ -28,7 +28,8 @@ connection = psycopg.connect(dsn, autocommit=True)
 def execute(statement, *values, fenced):
     with connection.transaction():
         if fenced:
-            postgres.fence(connection, grant)
+            # With the grant itself, the fence would also reject a loss that the client knows of.
+            postgres.fence(connection, name=grant.name, token=grant.token, kind="lock")
         return connection.execute(statement, values).fetchone()[0]
 
 with Client() as client:
