@@ -57,8 +57,9 @@ def test_only_the_probe_with_reached_waits_for_other_followers(nodes: OwnNodes) 
     nodes.ready(*NAMES)
 
     def n3_votes() -> bool:
+        # The leader also counts the founding n3 as a voter, but knows no lag of it.
         members = nodes.ask("n1", "/v1/cluster")[1]["members"]
-        return any(member["id"] == "n3" and member["voter"] for member in members)
+        return any(one["id"] == "n3" and one["voter"] and one.get("lag") == 0 for one in members)
 
     wait_for(n3_votes, "n3's promotion")
     wait_for(lambda: nodes.ask("n2", "/v1/locks")[0] == 200, "a current read at n2")
