@@ -99,7 +99,7 @@ from raftcoord.client.runtime import exits
 
 client.keys.put("a", 1)
 # The timer keeps the task from being garbage-collected, which would end the wait.
-leases.LeaseManager.close = lambda _: asyncio.sleep(600)
+leases.LeaseManager.close = lambda *_: asyncio.sleep(600)
 exits.RELEASE_TIMEOUT = 600
 """
 WAITS = {
