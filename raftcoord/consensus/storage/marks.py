@@ -64,10 +64,12 @@ _DRAFT: Final = "mark.tmp"
 def mark_running(disk: Disk, folder: str, incarnation: int, boot: int, since: Watermark) -> None:
     """Write both marks of this process, and remove the outdated ones. Blocks."""
     former = _names(disk, folder, RunningMark) + _names(disk, folder, StopMark)
-    for first in _of_boot(disk, folder, incarnation, boot - 1)[:1]:
-        former.remove(_name(first))
+    earlier = [it for it in _marks(RunningMark, former, incarnation) if it.boot < boot]
     _add_running(disk, folder, incarnation, boot, since)
     _add_running(disk, folder, incarnation, boot, since)
+    # Without marks of its own, this process would be judged by that of the earlier one.
+    if earlier and _of_boot(disk, folder, incarnation, boot):
+        former.remove(_name(min(_of_last_boot(earlier))))
     _remove(disk, folder, former)  # last, so that a copy made meanwhile has a mark
 
 
@@ -92,6 +94,12 @@ def _of_boot(disk: Disk, folder: str, incarnation: int, boot: int) -> list[Runni
     return sorted(mark for mark in present if mark.boot == boot)
 
 
+def _of_last_boot(runs: list[RunningMark]) -> list[RunningMark]:
+    """Return the marks of the latest process among these."""
+    last_boot = max((mark.boot for mark in runs), default=0)
+    return [mark for mark in runs if mark.boot == last_boot]
+
+
 def _add_running(disk: Disk, folder: str, incarnation: int, boot: int, since: Watermark) -> None:
     draft = f"{folder}/{_DRAFT}"
     if disk.exists(draft):
@@ -113,8 +121,7 @@ def _remove(disk: Disk, folder: str, names: list[str]) -> None:
 def has_copied_mark(disk: Disk, folder: str, incarnation: int) -> bool:
     """Return whether the folder may be a running node's copy, without reading its journal."""
     present = list(_marks(RunningMark, disk.list(folder), incarnation))
-    last_boot = max((mark.boot for mark in present), default=0)
-    return any(_is_copy(disk, folder, mark) for mark in present if mark.boot == last_boot)
+    return any(_is_copy(disk, folder, mark) for mark in _of_last_boot(present))
 
 
 def incompleteness(disk: Disk, folder: str, found: Recovered) -> DataDamaged | None:
@@ -138,14 +145,15 @@ def incompleteness(disk: Disk, folder: str, found: Recovered) -> DataDamaged | N
             " original, or stop the node and copy that again"
         )
         return damaged(last_file, found.end, problem)
-    # The marks of other boots say nothing about the process that wrote this journal last.
-    if any(stop.boot == found.contents.boot for stop in stops):
+    # Not the journal's own boot: a copy may list the folder before a restart, and read it after.
+    latest = _of_last_boot(runs)
+    if any(stop.boot >= mark.boot for stop in stops for mark in latest):
         return None
     watermarks = list(filter(None, map(segments.watermark_of, names)))
-    for mark in runs:
+    for mark in latest:
         # A later watermark says how much the node had acknowledged, and this journal reaches it.
         is_vouched_for = any(watermark > (mark.number, mark.end) for watermark in watermarks)
-        if mark.boot == found.contents.boot and not is_vouched_for and _is_copy(disk, folder, mark):
+        if not is_vouched_for and _is_copy(disk, folder, mark):
             text = (
                 f"{folder} was copied from a node that had not been stopped, so it may lack"
                 " acknowledged writes. Start on the original, or stop the node and copy that again."

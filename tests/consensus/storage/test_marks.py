@@ -152,12 +152,40 @@ def test_an_idle_or_stopped_node_does_not_renew_its_mark() -> None:
     assert [name.partition("-")[0] for name in marks(world)] == ["running", "stopped"]
 
 
-def test_the_marks_of_a_run_before_an_older_version_do_not_count() -> None:
+@pytest.mark.parametrize("failed_starts", [0, 1])
+def test_a_copy_that_lists_before_a_restart_and_reads_after_it_is_refused(
+    failed_starts: int,
+) -> None:
     world = running_world()
+    listed = world.disk.copy(FOLDER).names
+    stop(world)
+    for _ in range(failed_starts):
+        world.open()
+        world.crash()
+    world.open().mark_running()()
+    read = world.disk.copy(FOLDER).names
     world.crash()
+    replace_folder(world, Tree({path: read[path] for path in listed.keys() & read}, {}))
+    with pytest.raises(DataDamaged, match="was copied"):
+        world.open()
+
+
+def test_a_copy_after_a_stop_and_a_run_of_an_older_version_starts() -> None:
+    world = running_world()
+    stop(world)
     world.open()  # an older version writes no marks
     world.crash()
     replace_folder(world, world.disk.copy(FOLDER))
+    assert_opens_whole(world)
+
+
+def test_a_stopped_copy_restarts_on_a_file_system_without_birth_times() -> None:
+    world = running_world()
+    stop(world)
+    replace_folder(world, world.disk.copy(FOLDER))
+    world.disk.has_birth_times = False
+    world.open().mark_running()()
+    world.crash()
     assert_opens_whole(world)
 
 
