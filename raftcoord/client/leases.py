@@ -200,11 +200,15 @@ class Lease:
             return True
 
     def transfer(self, resource: object, other: object, on_lost: OnLost) -> bool:
-        """Replace a resource by another of the same size. Return False if the lease has ended."""
+        """Replace a resource by another of the same size.
+
+        Returns False if the lease has ended, or has dropped the resource.
+        """
         with self._lock:
-            if self.end_reason is None:
-                self._resources[other] = (on_lost, self._resources.pop(resource)[1])
-            return self.end_reason is None
+            if self.end_reason is not None or resource not in self._resources:
+                return False
+            self._resources[other] = (on_lost, self._resources.pop(resource)[1])
+            return True
 
     def detach(self, resource: object) -> None:
         """Detach a resource, if it is attached."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -53,6 +54,7 @@ class Locker(Protocol):
     leases: LeaseManager
     registry: LockRegistry
     sweeper: Sweeper
+    check_open: Callable[[], None]
 
     def register(self, held: HeldLock) -> None: ...
 
@@ -147,6 +149,8 @@ class Acquire:
     async def run(self) -> HeldLock:
         """Send requests until one is granted. Raises as `Locker.acquire`."""
         while True:
+            if self._first is None:
+                self._locker.check_open()
             if self._earlier and self._first is None:
                 await self._locker.sweeper.unconfirmed.wait(self._earlier, math.inf)
                 self._earlier = ()
@@ -267,6 +271,8 @@ class Acquire:
                 self._state = State.UNSURE
                 await self._back_off(error, lease)
             case _ if self._is_due_to_stray(error, lease):
+                # A lock that a closing client keeps for its block looks like a stray too.
+                self._locker.check_open()
                 self._state = State.UNSURE
                 await self._back_off(_as_unknown(error), lease)
                 await self._remove_stray(error, lease)

@@ -40,7 +40,11 @@ _STILL_RELEASING: Final = "an earlier release is still pending"
 
 
 class Locker:
-    """Lock operations for the event loop that `connection` belongs to."""
+    """Lock operations for the event loop that `connection` belongs to.
+
+    Args:
+        check_open: raises Misused once the client is closing; see `OpenBlocks.check_open`.
+    """
 
     def __init__(
         self,
@@ -49,12 +53,14 @@ class Locker:
         leases: LeaseManager,
         registry: LockRegistry,
         sweeper: Sweeper,
+        check_open: Callable[[], None],
     ) -> None:
         self.connection = connection
         self.owners = owners
         self.leases = leases
         self.registry = registry
         self.sweeper = sweeper
+        self.check_open = check_open
         leases.check_holders = sweeper.orphans.check
 
     async def acquire(
@@ -187,6 +193,7 @@ class Locker:
             if remove_abandoned(held):  # the sweeper takes over if the release below fails
                 self.sweeper.retry_release(held, claimed=False)
             if held.remaining() <= 0:  # ended locally, but perhaps not yet in the cluster
+                self.check_open()  # closing marks a lock as lost, but keeps it for its block
                 if held.lease.end_reason is None:
                     await release(self.connection, held)
                 self.registry.remove(held)

@@ -135,6 +135,56 @@ def test_reentrant_lock_is_kept_until_its_outer_block_ends(cluster):
     assert cluster.holders("a") == []
 
 
+@pytest.mark.parametrize("wait", [0, WAIT_TIMEOUT])
+@pytest.mark.parametrize("is_still_registered", [False, True])
+def test_reentrant_acquire_that_meets_the_closing_spares_the_outer_block(
+    cluster, monkeypatch, wait, is_still_registered
+):
+    def check_and_begin_closing():
+        monkeypatch.undo()
+        core.blocks.check_open()
+        core.blocks._is_ending = True
+        if is_still_registered:  # another thread is in the middle of `mark_lost`
+            held.lost = CLOSING
+        else:
+            held.mark_lost(CLOSING)
+
+    client = cluster.client()
+    lock = client.lock("a", reentrant=True, wait=wait)
+    with pytest.raises(LockLost), client, lock as grant:  # noqa: PT012
+        core, held = client._core, grant._held
+        monkeypatch.setattr(core.blocks, "check_open", check_and_begin_closing)
+        before = cluster.holders("a")
+        with pytest.raises(Misused, match="closed"):
+            lock.acquire()
+        assert held in held.lease.resources()
+        assert len(held.lease.resources()) == 1, "the acquire has adopted the block's grant"
+        wait_for(lambda: not core.sweeper.is_cleaning(held.owner), "the check")
+        assert len(cluster.holders("a")) == len(before) == 1
+
+
+@pytest.mark.parametrize("holder", ["same client", "rival"])
+def test_close_inside_a_block_ends_the_wait_of_another_thread(cluster, holder):
+    def wait():
+        try:
+            client.lock("b").acquire(wait=WAIT_TIMEOUT)
+        except Exception as error:  # noqa: BLE001
+            errors.append(error)
+
+    client = cluster.client()
+    errors = []
+    with cluster.client() as rival:
+        with pytest.raises(LockLost), client.lock("a"):  # noqa: PT012
+            (rival if holder == "rival" else client).lock("b").acquire()
+            threading.Thread(target=wait, daemon=True).start()
+            wait_for(lambda: cluster.queue("b"), "the waiter")
+            client.close()
+            wait_for(lambda: errors, "the end of the wait")
+            assert not cluster.queue("b")
+            assert len(cluster.holders("b")) == (holder == "rival")
+    assert [type(error) for error in errors] == [Misused]
+
+
 def test_lock_is_released_if_its_thread_dies_in_the_block(cluster):
     def work():
         client.lock("a").__enter__()
