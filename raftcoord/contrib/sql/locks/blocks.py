@@ -21,7 +21,7 @@ from contextlib import (
 from typing import Any, Final, Self
 
 from raftcoord import arguments
-from raftcoord.client import AsyncClient, AsyncGrant, AsyncLock, Client, Lock, LockLost
+from raftcoord.client import AsyncClient, AsyncLock, Client, Lock, LockLost
 from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.options import LockOptions, LockSpec
 from raftcoord.contrib.sql import databases
@@ -34,7 +34,7 @@ from raftcoord.contrib.sql.locks.nesting import outermost
 from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.contrib.sql.orms import stale_objects
 from raftcoord.contrib.sql.orms.state import check_autocommit
-from raftcoord.contrib.sql.orms.wrappers import is_django, kind_of
+from raftcoord.contrib.sql.orms.wrappers import is_django, is_session, kind_of
 from raftcoord.contrib.sql.rounds import fenced
 from raftcoord.contrib.sql.sources import Source, async_connected, connected
 from raftcoord.errors import AlreadyHeld, Malformed, RaftcoordError
@@ -164,6 +164,9 @@ def _locked(database: object, source: Source, lock: Lock, lock_of: atomic.LockOf
                         connection.on_commit(grant.release)
                         atomic.mark(connection, grant)
                     yield connection
+                if is_session(connection):  # its commit listeners may acquire the same lock
+                    with _logging_failed_release(grant):
+                        grant.release()
 
 
 @asynccontextmanager
@@ -182,13 +185,15 @@ async def _async_locked(database: object, source: Source, lock: AsyncLock) -> As
                     async with _transaction(db, connection, grant, commit):
                         yield connection
         finally:
-            await _release(grant)
+            with _logging_failed_release(grant):
+                await grant.release()
 
 
-async def _release(grant: AsyncGrant) -> None:
-    """Release without masking the block's own exception."""
+@contextmanager
+def _logging_failed_release(grant: BaseGrant) -> Iterator[None]:
+    """Enclose a release, whose error must not replace the block's own outcome."""
     try:
-        await grant.release()
+        yield
     except RaftcoordError as error:
         _log.warning("could not release %s; the client keeps trying: %s", grant.name, error)
 

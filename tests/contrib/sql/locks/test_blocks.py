@@ -272,9 +272,10 @@ def test_nested_block_is_rejected(database, variant, inner, raftcoord_cluster):
 
 
 @on("sqlite")
-def test_listener_may_open_a_block_after_the_commit(database, raftcoord_client):
+@pytest.mark.parametrize("name", ["orders", "bolt"])
+def test_listener_may_open_a_block_after_the_commit(database, raftcoord_client, name):
     def reorder(_):
-        with shop.lock(raftcoord_client, "orders"):
+        with shop.lock(raftcoord_client, name):
             done.append("reorder")
 
     done = []
