@@ -67,15 +67,23 @@ def each_release_since(oldest: Release, *, defer_middle: bool = False) -> pytest
 each_release = each_release_since(FIRST)
 
 
-@cache
 def released_build(release: Release) -> Path:
     """Return a folder with the packages of a released build; skip the test outside a clone."""
-    commit = release.commit
-    folder = ROOT / ".pytest_cache" / "released" / commit
+    return _extract(release.commit, "released", "raftcoord")
+
+
+def released_manual(release: Release) -> Path:
+    """Return a folder with a release's README, docs and tests; skip the test outside a clone."""
+    return _extract(release.commit, "manuals", "README.md", "docs", "tests")
+
+
+@cache
+def _extract(commit: str, cache_name: str, *paths: str) -> Path:
+    folder = ROOT / ".pytest_cache" / cache_name / commit
     if not folder.exists():
         if not (ROOT / ".git").exists():
             pytest.skip("needs a clone")
-        command = ["git", "archive", commit, "raftcoord"]
+        command = ["git", "archive", commit, *paths]
         archived = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
         if archived.returncode:
             pytest.skip(f"commit {commit} is not here: {archived.stderr.decode().strip()}")
