@@ -3,7 +3,7 @@
 - `background`: the client's thread, and the jobs that other threads give it.
 - `event_loop`: that thread's event loop.
 - `threads`: new threads, and the error if Python starts none.
-- `resolver`: lookups of host names.
+- `connector`: the source of sockets, and the order of a host name's addresses.
 - `environment`: what the simulation replaces.
 - `clock`: the clock that measures leases.
 - `exits`: release at process exit and on signals.

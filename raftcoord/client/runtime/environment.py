@@ -28,12 +28,10 @@ class Environment:
 
     def new_connector(self) -> aiohttp.BaseConnector:
         """Create the source of a client's sockets in the running loop."""
-        # Both are already loaded; see `nodes._load_dialer`.
-        import aiohttp
+        # It is already loaded; see `nodes._load_dialer`.
+        from raftcoord.client.runtime.connector import new_connector
 
-        from raftcoord.client.runtime.resolver import Resolver
-
-        return aiohttp.TCPConnector(limit=0, resolver=Resolver(), use_dns_cache=False)
+        return new_connector()
 
     def process(self) -> tuple[str, int]:
         """Return the host name and the process id, as other clients see them."""

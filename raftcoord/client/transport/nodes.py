@@ -67,7 +67,7 @@ def _load_dialer() -> type[Dialer]:
     The constructor of a process's first client does this, so no lease or timeout is running yet.
     """
     imports.preload_standard_library()
-    imports.load("raftcoord.client.runtime.resolver")
+    imports.load("raftcoord.client.runtime.connector")
     imports.load("raftcoord.client.transport.dialer")
     from raftcoord.client.transport.dialer import Dialer
 

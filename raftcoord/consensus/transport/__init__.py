@@ -2,5 +2,4 @@
 
 `transport.PeerTransport` keeps one `connection` per peer, established by `dialing`. A connection
 runs optional `tls`, then the `handshake`, and then exchanges `frames`.
-`resolver` looks up host names.
 """

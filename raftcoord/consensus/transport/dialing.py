@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 
 from raftcoord.consensus.transport.connection import PeerConnection
 from raftcoord.consensus.transport.peers import PeerAddress, is_ip
-from raftcoord.consensus.transport.resolver import Resolver, no_answer
+from raftcoord.resolver import Resolver
 
 MIN_BACKOFF = 0.02
 MAX_BACKOFF = 1.0
@@ -138,7 +138,7 @@ class Dialing:
                     reason = _reason(error)
                 if connection.order:  # connected, whatever the handshake's result
                     break
-        except (OSError, ValueError, OverflowError) as error:  # last two: bad name or port
+        except (OSError, ValueError, OverflowError) as error:  # last two: bad address or port
             reason = _reason(error)
         self.problem = f"{address}: {reason}"
         if self.attempt is connection:
@@ -150,16 +150,9 @@ class Dialing:
         """Return the IP addresses of a member's host. Raises OSError if none was ever known."""
         if is_ip(host):
             return [host]
-        known = self._resolver.known
-        try:
-            async with asyncio.timeout(LOOKUP_WAIT if host in known else self._timeout):
-                return await self._resolver.resolve(host)
-        except OSError as error:
-            if host in known:
-                return known[host]
-            if isinstance(error, TimeoutError):
-                raise OSError(no_answer(host)) from None
-            raise
+        return await self._resolver.resolve_or_reuse(
+            host, reuse_after=LOOKUP_WAIT, timeout=self._timeout
+        )
 
 
 def _reason(error: Exception) -> str:

@@ -24,7 +24,7 @@ from aiohttp import (
 from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
-from raftcoord.consensus.transport.resolver import Resolver, no_answer
+from raftcoord.resolver import Resolver, for_aiohttp, no_answer
 from raftcoord.server.saga_callbacks.urls import for_sending
 
 TIMEOUT = 10.0
@@ -118,17 +118,8 @@ class _ResolverAdapter(AbstractResolver):
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
     ) -> list[ResolveResult]:
-        return [
-            {
-                "hostname": host,
-                "host": address,
-                "port": port,
-                "family": socket.AF_INET6 if ":" in address else socket.AF_INET,
-                "proto": socket.IPPROTO_TCP,
-                "flags": socket.AI_NUMERICHOST | socket.AI_NUMERICSERV,
-            }
-            for address in await self._resolver.resolve(host)
-        ]
+        addresses = await self._resolver.resolve(host, flags=socket.AI_ADDRCONFIG)
+        return for_aiohttp(host, port, addresses)
 
     async def close(self) -> None:
         """Do nothing: a lookup cannot be cancelled."""
@@ -156,7 +147,7 @@ class HttpSender:
 
     def __init__(self, addresses: AddressPolicy) -> None:
         self._addresses = addresses
-        self._resolver = Resolver(socket.AI_ADDRCONFIG)
+        self._resolver = Resolver()
         self._session: ClientSession | None = None
 
     def time(self) -> float:

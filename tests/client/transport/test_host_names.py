@@ -16,12 +16,14 @@ import pytest
 
 from cluster.harness.waiting import wait_for
 from raftcoord.client import Client, Misused
-from raftcoord.client.runtime import resolver, threads
+from raftcoord.client.runtime import threads
 from raftcoord.client.runtime.background import Background
+from raftcoord.client.runtime.connector import RotatingResolver
 from raftcoord.client.runtime.environment import REAL
-from raftcoord.client.runtime.resolver import Resolver
 from tests.client.harness import InspectedCluster
 from tests.project.runner import ROOT
+
+ANSWER_TIMEOUT = "raftcoord.client.runtime.connector.ANSWER_TIMEOUT"
 
 
 class NameServer:
@@ -70,7 +72,7 @@ def by_name(cluster: InspectedCluster) -> str:
     return cluster.address.replace("127.0.0.1", "localhost")
 
 
-async def addresses(lookups: Resolver, host: str = "a.test") -> list[str]:
+async def addresses(lookups: RotatingResolver, host: str = "a.test") -> list[str]:
     return [address["host"] for address in await lookups.resolve(host, 1)]
 
 
@@ -105,7 +107,7 @@ def test_clients_connect_after_main_thread_has_ended(cluster: InspectedCluster) 
 async def test_new_connection_follows_moved_name(
     names: NameServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resolver, "ANSWER_TIMEOUT", None)
+    monkeypatch.setattr(ANSWER_TIMEOUT, None)
     async with REAL.new_connector() as connector:
         for address in ("127.0.0.1", "127.0.0.2"):
             names.addresses = [address]
@@ -114,16 +116,29 @@ async def test_new_connection_follows_moved_name(
 
 @in_event_loop
 async def test_addresses_of_a_name_take_turns(names: NameServer) -> None:
-    names.addresses, lookups = ["127.0.0.1", "127.0.0.2"], Resolver()
+    names.addresses, lookups = ["127.0.0.1", "127.0.0.2"], RotatingResolver()
     assert [(await addresses(lookups))[0] for _ in range(4)] == names.addresses * 2
+
+
+@in_event_loop
+async def test_turns_depend_on_neither_other_ports_nor_the_order_of_answers(
+    names: NameServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ANSWER_TIMEOUT, None)
+    names.addresses, lookups = ["127.0.0.1", "127.0.0.2"], RotatingResolver()
+    for first in names.addresses * 2:
+        for port in (1, 2):
+            found = (await lookups.resolve("a.test", port))[0]
+            assert (found["host"], found["port"]) == (first, port)
+        names.addresses.reverse()
 
 
 @in_event_loop
 async def test_last_answer_stands_in_until_late_answer_arrives(
     names: NameServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resolver, "ANSWER_TIMEOUT", 0)
-    lookups = Resolver()
+    monkeypatch.setattr(ANSWER_TIMEOUT, 0)
+    lookups = RotatingResolver()
     await addresses(lookups)
     names.hanging, names.addresses = {"a.test"}, ["127.0.0.2"]
     for _ in range(3):
@@ -140,8 +155,8 @@ async def test_last_answer_stands_in_until_late_answer_arrives(
 async def test_withdrawn_name_loses_its_address(
     names: NameServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resolver, "ANSWER_TIMEOUT", None)
-    lookups = Resolver()
+    monkeypatch.setattr(ANSWER_TIMEOUT, None)
+    lookups = RotatingResolver()
     await addresses(lookups)
     names.error = socket.gaierror(socket.EAI_NONAME, "no such name")
     with pytest.raises(OSError, match="no such name"):
@@ -149,8 +164,24 @@ async def test_withdrawn_name_loses_its_address(
 
 
 @in_event_loop
+async def test_late_withdrawal_counts(names: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ANSWER_TIMEOUT, 0)
+    lookups = RotatingResolver()
+    await addresses(lookups)
+    names.hanging, names.error = {"a.test"}, socket.gaierror(socket.EAI_NONAME, "no such name")
+    assert await addresses(lookups) == ["127.0.0.1"]
+    names.recovered.set()
+    while lookups._resolver.is_pending("a.test"):
+        await asyncio.sleep(0.001)
+    names.recovered.clear()
+    asyncio.get_running_loop().call_later(0.05, names.recovered.set)
+    with pytest.raises(OSError, match="no such name"):
+        await addresses(lookups)
+
+
+@in_event_loop
 async def test_cancelled_caller_leaves_lookup_to_others(names: NameServer) -> None:
-    names.hanging, lookups = {"a.test"}, Resolver()
+    names.hanging, lookups = {"a.test"}, RotatingResolver()
     first, second = (asyncio.create_task(addresses(lookups)) for _ in range(2))
     await asyncio.sleep(0)
     first.cancel()
@@ -161,14 +192,15 @@ async def test_cancelled_caller_leaves_lookup_to_others(names: NameServer) -> No
 @pytest.mark.parametrize("error", [socket.gaierror(-3, "no answer"), UnicodeError("no answer")])
 @in_event_loop
 async def test_failed_lookup_matters_only_without_earlier_answer(
-    names: NameServer, error: Exception
+    names: NameServer, error: Exception, caplog: pytest.LogCaptureFixture
 ) -> None:
-    lookups = Resolver()
+    lookups = RotatingResolver()
     await addresses(lookups)
     names.error = error
     assert await addresses(lookups) == ["127.0.0.1"]
     with pytest.raises(OSError, match="no answer"):
         await addresses(lookups, "b.test")
+    assert "name server" not in caplog.text, "only nodes log it"
 
 
 def test_hanging_lookups_delay_no_renewal(cluster: InspectedCluster, names: NameServer) -> None:
@@ -183,7 +215,7 @@ def test_hanging_lookups_delay_no_renewal(cluster: InspectedCluster, names: Name
 
 @in_event_loop
 async def test_lookup_without_thread(names: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    lookups = Resolver()
+    lookups = RotatingResolver()
     await addresses(lookups)
     refuse_threads(monkeypatch, "raftcoord-resolver")
     assert await addresses(lookups) == ["127.0.0.1"]

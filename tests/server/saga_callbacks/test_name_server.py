@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftcoord.consensus.transport import resolver
+from raftcoord import resolver
 from raftcoord.consensus.transport.dialing import Dialing
 from raftcoord.consensus.transport.peers import PeerAddress
 from raftcoord.server.saga_callbacks.sender import (
@@ -92,3 +92,17 @@ async def test_a_member_is_dialed_at_its_last_address_while_its_name_hangs(
     await until(lambda: not dialing._resolver.is_pending("hangs.test"))
     names.answers.clear()
     assert await dialing._resolve("hangs.test") == ["127.0.0.1"], "the late answer counts"
+
+
+@in_loop
+async def test_a_member_is_dialed_at_its_last_address_after_its_name_is_withdrawn(
+    names: NameServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def withdrawn(*_: Any, **__: Any) -> list[Any]:
+        raise socket.gaierror(socket.EAI_NONAME, "no such name")
+
+    unused: Any = None
+    dialing = Dialing([PeerAddress("n2.test", 1)], unused, unused, 0, timeout=TIMEOUT)
+    await dialing._resolve("n2.test")
+    monkeypatch.setattr(socket, "getaddrinfo", withdrawn)
+    assert await dialing._resolve("n2.test") == ["127.0.0.1"]
