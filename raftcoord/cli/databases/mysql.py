@@ -47,7 +47,6 @@ _FILE_OPTIONS: Final = {
 _FILE_LINE: Final = re.compile(
     r"""([\w-]+)(?:\s*=\s*(?:"(.*?)"|'(.*?)'|(.*?)))?(?:\s+#.*)?"""  # a name, its value, a comment
 )
-_HOST_AND_PORT: Final = re.compile(r"(?:\[(.+)\]|([^:,]*))(?::([0-9]*))?")
 _SSL_MODES: Final = ("DISABLED", "PREFERRED", "REQUIRED", "VERIFY_CA", "VERIFY_IDENTITY")
 
 
@@ -61,10 +60,7 @@ class MySQL(Database):
     error = pymysql.MySQLError
 
     def __init__(self, rest: str) -> None:
-        url = urls.parse(rest)
-        if url is None:
-            problem = f"has an invalid host, port, database or option ({urls.ENCODING_ADVICE})"
-            raise invalid(problem, FORM)
+        url = urls.parse(rest, FORM)
         self._settings = _settings_in(url)
         public = (value for name, value in self._settings.items() if name != "password")
         if any(map(urls.has_secret, public)):
@@ -130,15 +126,14 @@ class MySQL(Database):
 
 def _settings_in(url: urls.Url) -> dict[str, str]:
     """Return the settings of a URL that are not empty."""
-    found = _HOST_AND_PORT.fullmatch(url.hosts)
-    if found is None:
+    if len(url.hosts) > 1:
         raise invalid("has several hosts", FORM)
-    host = urls.decode(found[1] or found[2])
+    host, port = url.hosts[0]
     settings = {
         "user": url.user,
         "password": url.password,
         "unix_socket" if host.startswith("/") else "host": host,  # as in dj-database-url
-        "port": found[3],
+        "port": "" if port is None else str(port),
         "database": url.database,
         **{name.replace("-", "_"): value for name, value in url.options.items()},
     }

@@ -13,6 +13,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from raftcoord.cli.databases import urls
 from raftcoord.cli.databases.base import CannotConnect, Database
 
+FORM: Final = "postgresql://user:password@host:port/database"
 TIMEOUTS = {
     "connect_timeout": 10,
     "keepalives_idle": 10,
@@ -21,8 +22,7 @@ TIMEOUTS = {
 }
 """Defaults for libpq. Without them, TCP takes up to two hours to detect a dead host."""
 _ADVICE: Final = (
-    f"Use postgresql://user:password@host:port/database ({urls.ENCODING_ADVICE}), or libpq's"
-    " form: host=db password='with spaces'"
+    f"Use {FORM} ({urls.ENCODING_ADVICE}), or libpq's form: host=db password='with spaces'"
 )
 _UNKNOWN_OPTION: Final = re.compile(r'invalid (?:connection option|URI query parameter:) "(\w+)"')
 _ASYNCPG_SSL: Final = re.compile(r"(?<=[?&])ssl=(?=disable|allow|prefer|require|verify-)")
@@ -45,14 +45,11 @@ class Postgres(Database):
         scheme, rest = urls.split_scheme(dsn)
         if scheme is None:
             return
-        if url := urls.parse(rest):
-            keywords = [each.keyword.decode() for each in psycopg.pq.Conninfo.get_defaults()]
-            self._is_ambiguous = url.is_ambiguous(keywords)
-            credentials = f"{quote(url.user, safe='')}:{quote(url.password, safe='')}"
-            rest = f"{credentials}@{_ASYNCPG_SSL.sub('sslmode=', url.address)}"
-        else:  # libpq accepts more, such as a slash in the database's name
-            self._is_ambiguous = True
-        self._dsn = f"postgresql://{rest}"
+        url = urls.parse(rest, FORM)
+        keywords = [each.keyword.decode() for each in psycopg.pq.Conninfo.get_defaults()]
+        self._is_ambiguous = url.is_ambiguous(keywords)
+        credentials = f"{quote(url.user, safe='')}:{quote(url.password, safe='')}"
+        self._dsn = f"postgresql://{credentials}@{_ASYNCPG_SSL.sub('sslmode=', url.address)}"
 
     def connect(self) -> AbstractContextManager[Any]:
         """Open a connection. Raises CannotConnect, also for invalid settings."""

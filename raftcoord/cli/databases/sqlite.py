@@ -7,6 +7,7 @@ import sqlite3
 from contextlib import AbstractContextManager, closing
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import parse_qsl, unquote
 
 from raftcoord.cli.databases import urls
 from raftcoord.cli.databases.base import CannotConnect, Database, invalid
@@ -31,10 +32,10 @@ class SQLite(Database):
             raise invalid("names no file, and a database in memory has no other user", FORM)
         if not path.startswith("/"):
             raise invalid("needs three or four slashes after sqlite:", FORM)
-        options = urls.parse_options(query)
+        options = dict(parse_qsl(query, keep_blank_values=True))
         urls.check_options(options, _OPTIONS)
         self._timeout = urls.seconds(options, "timeout", default=5.0)  # sqlite3's own default
-        self._path = Path(urls.decode(path[1:])).absolute()
+        self._path = Path(unquote(path[1:])).absolute()
         self._opened: os.stat_result | None = None
 
     def connect(self) -> AbstractContextManager[Any]:

@@ -1,9 +1,8 @@
-"""Splits database URLs as they appear in settings, where a password is often not percent-encoded.
+"""Splits database URLs as SQLAlchemy does, so that one setting serves the application and `--dsn`.
 
-`urlsplit` would end a password at its first `/`, `?` or `#`, and libpq at its first `@`. The rest
-would become a host or a database name, and appear in an error message. Here the password ends at
-the first `@` after which hosts, a database name and options follow in valid syntax. A URL that
-follows RFC 3986 thus keeps its meaning.
+SQLAlchemy allows a raw `/`, `?` or `#` in a password. `urlsplit` and libpq would end the password
+there, and quote its rest in an error as a host or a database. So they get the URL only after the
+credentials have been cut off.
 """
 
 from __future__ import annotations
@@ -13,22 +12,28 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
-from urllib.parse import unquote
+from urllib.parse import parse_qsl, unquote, urlsplit
 
 from raftcoord.cli.databases.base import invalid
 
-ENCODING_ADVICE: Final = "in a password, write @ as %40, / as %2F, ? as %3F and & as %26"
+ENCODING_ADVICE: Final = "in a password, write @ as %40, / as %2F, ? as %3F, & as %26 and % as %25"
 
 _MAX_SECONDS: Final = 86_400
 _SCHEME: Final = re.compile(r"\s*((?:jdbc:)?[a-z][\w.-]*)(?:\+[\w.+-]*)?://", re.I | re.A)
-_HOST: Final = r"(?:\[[^\[\]@/]+\]|[^\[\]:@/?#,\s]*)(?::[0-9]*)?"
-_OPTION: Final = r"[\w.%-]+=[^&]*"
-_ADDRESS: Final = re.compile(
-    rf"(?P<hosts>{_HOST}(?:,{_HOST})*)(?:/(?P<path>[^/?]*))?"
-    rf"(?:\?(?P<query>(?:{_OPTION}(?:&{_OPTION})*&?)?))?"
+# SQLAlchemy's pattern, except for the examples in the comments, whose `@` it would misread.
+_CREDENTIALS: Final = re.compile(
+    r"""
+    (?P<user> [^:/@]*
+        (?: @[^:/?]* (?! [^@/]* (?:\]|:[0-9]*) \?[\w-]+= ) )?  # app@db:5432?password=p@ss
+    )
+    (?: :
+        (?! [^@]*/[^@]* \?[\w-]+= )                            # db:5432/shop?user=me@corp
+        (?! [0-9]*/[^/?]* (?:\?[\w-]+=|\??$) )                 # db:5432/my@shop
+        (?P<password> [^@]* (?:@[^/?]*)? )                     # app:p@ss@db/shop
+    )? @
+    """,
+    re.VERBOSE,
 )
-# The lookahead keeps an `@` in the value of an option from ending a password.
-_CREDENTIALS: Final = re.compile(r"(?!.*/.*\?[\w-]+=)([^:/?]*)(?::(.*))?", re.S)
 _SECRET: Final = re.compile(r"(?:password|passwd|pwd)\s*=|:/.*:.*@", re.I | re.S)
 
 
@@ -39,14 +44,14 @@ class Url:
     Attributes:
         user, password, database: decoded; empty if absent.
         address: everything after the credentials, as given.
-        hosts: `host:port`, or several with commas, as given.
+        hosts: each decoded host, which may be empty, with its port.
         options: decoded names and values, in their order.
     """
 
     user: str
     password: str
     address: str
-    hosts: str
+    hosts: list[tuple[str, int | None]]
     database: str
     options: dict[str, str]
 
@@ -65,42 +70,33 @@ def split_scheme(dsn: str) -> tuple[str | None, str]:
     return found[1].lower(), dsn[found.end() :].rstrip()
 
 
-def parse(rest: str) -> Url | None:
-    """Split the text after `://`. Return None if no choice of the password makes it valid."""
-    # An `@` before the first slash always ends credentials, so `app:12?a=b@db` has no port 12.
-    if "@" not in rest.partition("/")[0] and (address := _ADDRESS.fullmatch(rest)):
-        return _url(user="", password="", address=address)
-    for at in re.finditer("@", rest):
-        credentials = _CREDENTIALS.fullmatch(rest[: at.start()])
-        address = _ADDRESS.fullmatch(rest[at.end() :])
-        if credentials and address:
-            return _url(user=credentials[1], password=credentials[2] or "", address=address)
-    return None
+def parse(rest: str, form: str) -> Url:
+    """Split the text after `://`. Raises Malformed, which shows `form` and no part of the text."""
+    found = _CREDENTIALS.match(rest)
+    user, password = found.groups("") if found else ("", "")
+    address = rest[found.end() :] if found else rest
+    location, _, query = address.partition("?")
+    hosts, _, path = location.partition("/")
+    is_host_in_path = "@" in path and "/" in path  # as in app:p@s/s@db/shop
+    if not is_host_in_path:
+        with suppress(ValueError):  # its text quotes the input
+            # `urlsplit` rejects a list of hosts if one is an IPv6 address.
+            split = [urlsplit(f"//{host}", allow_fragments=False) for host in hosts.split(",")]
+            return Url(
+                user=unquote(user, errors="strict"),
+                password=unquote(password, errors="strict"),
+                address=address,
+                hosts=[(unquote(one.hostname or "", errors="strict"), one.port) for one in split],
+                database=unquote(path, errors="strict"),
+                options=_options(query),
+            )
+    raise invalid(f"has an invalid host, port, database or option ({ENCODING_ADVICE})", form)
 
 
-def _url(*, user: str, password: str, address: re.Match[str]) -> Url:
-    return Url(
-        user=decode(user),
-        password=decode(password),
-        address=address[0],
-        hosts=address["hosts"],
-        database=decode(address["path"] or ""),
-        options=parse_options(address["query"] or ""),
-    )
-
-
-def parse_options(query: str) -> dict[str, str]:
-    """Return the options of a query. As in libpq, `+` stands for itself."""
-    pairs = (each.partition("=") for each in query.split("&") if each)
-    return {decode(name): decode(value) for name, _, value in pairs}
-
-
-def decode(text: str) -> str:
-    """Undo percent-encoding. A text that would not become UTF-8 was not encoded."""
-    try:
-        return unquote(text, errors="strict")
-    except UnicodeDecodeError:
-        return text
+def _options(query: str) -> dict[str, str]:
+    """Return the options of a query. As in libpq, `+` stands for itself. Raises ValueError."""
+    query = query.removesuffix("&").replace("+", "%2B")
+    return dict(parse_qsl(query, keep_blank_values=True, strict_parsing=True, errors="strict"))
 
 
 def has_secret(text: str) -> bool:

@@ -22,7 +22,7 @@ from tests.certificates import CertificateFolder
 from tests.contrib.harness.following import following
 from tests.contrib.harness.mysql_server import KINDS, Server
 
-PASSWORD = "p@ss/wö?rd#"
+PASSWORD = "pa/wö?rd#@ss"
 
 
 @pytest.fixture(scope="module")

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import ssl
 import sys
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock, patch
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import psycopg
 import pymysql
@@ -17,6 +18,7 @@ from click.testing import CliRunner, Result
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from psycopg.conninfo import conninfo_to_dict
+from sqlalchemy import make_url
 
 from raftcoord.cli import main as cli
 from raftcoord.cli.databases.dsn import database_of
@@ -58,21 +60,7 @@ def failing_drivers(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize(
     "password",
-    [
-        "a@b",
-        "a/b",
-        "12/b",
-        "/b",
-        "a?b",
-        "12?a=b",
-        "a#b",
-        "a:b",
-        "a@b/c",
-        "a@b?c",
-        "[a b+",
-        "1%",
-        "ü%ff",
-    ],
+    ["a@b", "a/b", "12/b", "/b", "a?b", "12?a=b", "a#b", "a:b", "[a b+", "1%", "ü/a?b#@c"],
 )
 def test_a_raw_password_is_recognized(password: str) -> None:
     address = f"://app:{password}@[::1]:7/shop"
@@ -81,6 +69,43 @@ def test_a_raw_password_is_recognized(password: str) -> None:
     assert found == expected | {"port": "7", "dbname": "shop"}
     expected_by_pymysql = expected | {"password": password.encode(), "port": 7, "database": "shop"}
     assert mysql_arguments(f" MariaDB+aiomysql{address} ").items() >= expected_by_pymysql.items()
+
+
+@settings(max_examples=200, deadline=None)
+@given(
+    st.sampled_from(["app", "me@corp"]),
+    st.text("a1ü/?#:&[], +", min_size=1),
+    st.sampled_from(["db", "db:7", "[::1]:7"]),
+    st.sampled_from(["shop", "my@shop", "my/shop", "my%20shop#1", "shop?charset=utf8"]),
+)
+def test_a_url_means_the_same_as_in_sqlalchemy(
+    user: str, password: str, host: str, path: str
+) -> None:
+    dsn = f"mysql+pymysql://{user}:{password}@{host}/{path}"
+    url, found = make_url(dsn), mysql_arguments(dsn)
+    assert (found["user"], found["password"].decode()) == (url.username, url.password)
+    assert (found["host"], found["port"]) == (url.host, url.port or 3306)
+    assert found["database"] == unquote(url.database or "")  # which SQLAlchemy 2.0 omits
+
+
+@pytest.mark.parametrize("scheme", ["postgresql", "mysql"])
+@pytest.mark.parametrize(
+    "rest",
+    [
+        "USER:SEC@R/ET@HOST/NAME",
+        "USER:SEC@R?ET@HOST/NAME",
+        "USER:SECRET%ff@HOST/NAME",
+        "USER:SECRET/NAME",
+        "USER:SECRET@HOST:70000/NAME",
+        "USER:SECRET@[HOST/NAME",
+        "USER:SECRET@HOST/NAME?OPTION",
+    ],
+)
+@pytest.mark.usefixtures("failing_drivers")
+def test_an_invalid_url_is_rejected_with_advice_and_not_quoted(scheme: str, rest: str) -> None:
+    done = recover(f"{scheme}://{rest}")
+    assert (done.exit_code, "write @ as %40" in done.output) == (64, True)
+    assert not re.search("USER|SEC|ET|HOST|NAME|OPTION|70000", done.output)
 
 
 @settings(max_examples=25)
@@ -101,9 +126,12 @@ def test_every_encoded_password_is_decoded(password: str) -> None:
         "postgresql://%2Frun%2Fpostgresql/shop",
         "postgresql://app:a?b=c@one:1,[::1]:2/shop?target_session_attrs=read-write",
         "postgresql://db:5432/shop?user=me@corp&password=a+b:c@d&options=-c%20a%3Db",
+        "postgresql://app@db:5432?application_name=me@corp",
+        "postgresql://app@one:1,[::1]?password=p@ss",
         "postgresql://app:pw@db/my@shop",
         "postgresql://app:pw@db/my/shop",
         "postgresql://db:5432/my@shop?ssl=true",
+        "postgresql://db:5432/my@shop?sslrootcert=/etc/ca.pem",
     ],
 )
 def test_libpq_strings_keep_their_meaning(dsn: str) -> None:
@@ -179,7 +207,7 @@ def test_no_error_shows_a_password_of_malformed_settings(words: list[str]) -> No
         ("sqlite:shop.db", 64, "needs // after sqlite:"),
         ("mysql://app:pw@db", 64, "no database name"),
         ("mysql://app:pw@db/shop?sslca=a", 64, "unknown option sslca"),
-        ("mysql://db:70000/shop", 64, "invalid port"),
+        ("mysql://db:0/shop", 64, "invalid port"),
         ("mysql://one,two/shop", 64, "several hosts"),
         ("mysql://db/shop?charset=klingon", 64, "unknown charset"),
         ("mysql://db/shop?read_timeout=nan", 64, "invalid read_timeout"),
