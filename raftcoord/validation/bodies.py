@@ -88,6 +88,8 @@ class Body(Generic[_T]):
 
     def decode(self, data: bytes, *, msgpack: bool) -> _T:
         """Decode and check a body. Raises Malformed, naming the field and its allowed values."""
+        if not msgpack:
+            data = data.removeprefix(BOM_UTF8)  # added by editors (RFC 8259 §8.1)
         try:
             if len(data) > LARGE_BODY:
                 self._check_sizes(data, msgpack=msgpack)
@@ -98,8 +100,6 @@ class Body(Generic[_T]):
         except msgspec.ValidationError as error:
             self._reject(str(error))
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            if data.startswith(BOM_UTF8) and not msgpack:  # added by editors (RFC 8259 §8.1)
-                return self.decode(data.removeprefix(BOM_UTF8), msgpack=False)
             kind = "MessagePack" if msgpack else "JSON"
             raise Malformed(
                 f"the body is not {kind}: {error}", field="body", allowed=f"a {kind} object"

@@ -166,6 +166,13 @@ def test_values(client: str, kind: str, fields: dict[str, Any], expected: str) -
 
 
 @with_dtm
+async def test_names_in_another_case_count_after_a_byte_order_mark(dtm: Dtm) -> None:
+    body = {"gid": "g", "trans_type": "saga", "Steps": [A, B], "payloads": ["1", "2"]}
+    await dtm.request("POST", "/api/dtmsvr/submit", json.dumps(body).encode("utf-8-sig"))
+    assert await dtm.after() == "a b succeed"
+
+
+@with_dtm
 async def test_a_later_predecessor_is_compensated_last(dtm: Dtm) -> None:
     dtm.responses["do1"] = (409,)
     await dtm.call("submit", "saga", 3, **concurrent({"0": [2], "2": [1]}))

@@ -6,6 +6,7 @@ of the previous transaction. A field that dtm would act on is implemented or rej
 """
 
 import re
+from codecs import BOM_UTF8
 from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
 from typing import Annotated
@@ -90,7 +91,7 @@ class _AnyCase(Body[GlobalBody]):
 
     def decode(self, data: bytes, *, msgpack: bool) -> GlobalBody:
         with suppress(DecodeError, UnicodeError, RecursionError):  # the base class reports them
-            given = json.decode(data, type=dict[str, Raw])
+            given = json.decode(data.removeprefix(BOM_UTF8), type=dict[str, Raw])
             if not all(map(str.islower, given)):
                 data = json.encode({name.lower(): value for name, value in given.items()})
         return super().decode(data, msgpack=msgpack)
