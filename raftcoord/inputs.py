@@ -39,22 +39,16 @@ _TERM: Final = re.compile(r"([0-9.]{1,30}[a-df-z]+) *", re.IGNORECASE)
 """One term of a duration such as 1h30m. An `e` would begin an exponent."""
 
 
-def encoding_of(data: bytes) -> str:
-    """Return the codec of a text file, from its byte order mark or its first zero bytes.
-
-    Windows PowerShell's `>` writes UTF-16, and many editors begin UTF-8 with a byte order mark.
-    """
-    return json.detect_encoding(data)
-
-
 def decode(data: bytes) -> str:
     """Return the text of a file, without a byte order mark.
+
+    Windows PowerShell's `>` writes UTF-16, and many editors begin UTF-8 with a byte order mark.
 
     Raises:
         ValueError: the bytes are not Unicode; the message names the line.
     """
     try:
-        return data.decode(encoding_of(data))
+        return data.decode(json.detect_encoding(data))
     except UnicodeDecodeError as error:
         line = error.object[: error.start].count(b"\n") + 1
         problem = f"line {line} is not {error.encoding.upper()}"

@@ -168,9 +168,8 @@ def put(
 
     A JSON object or array is stored as JSON. So are true, false, null and a number, if `get` would
     print the same characters: 42 is a number, but 1.10 and 007 are text. Anything else is text, or
-    bytes if it is not UTF-8 or has a zero byte. Input that only resembles JSON, because it is cut
-    off, has comments or is UTF-16, is stored that way with a warning. --as json rejects invalid
-    JSON instead, and converts UTF-16.
+    bytes if it is not UTF-8 or has a zero byte. --as json rejects invalid JSON instead, and so does
+    a --file named *.json without --as. UTF-16 is stored as bytes unless you pass --as json or text.
 
     Text from stdin or a file loses a byte order mark and one final newline; --as bytes keeps them.
     Empty input is rejected unless you pass - or --file, so a command that fails erases nothing.

@@ -51,7 +51,7 @@ def test_format_can_be_chosen(shell: Shell) -> None:
     for form, argument, value in (("text", "42", "42"), ("json", '"a"', "a"), ("bytes", "4", b"4")):
         shell("key", "put", "k", argument, "--as", form)
         assert shell.client.keys.get("k") == value
-    assert "JSON" in shell("key", "put", "k", "{'a': 1}").output
+    assert shell("key", "put", "k", "{'a': 1}").output == ""
     assert "JSON" in shell("key", "put", "k", "[NaN]", "--as", "json", code=64).output
     assert "UTF-8" in shell("key", "put", "k", "--as", "text", stdin=b"\xe4", code=64).output
     assert shell.client.keys.get("k") == "{'a': 1}"
@@ -79,46 +79,50 @@ LIMITS = '{"burst": 20, "city": "Köln"}'
 
 
 @pytest.mark.parametrize(
-    ("content", "problem"),
+    ("content", "value"),
     [
-        (LIMITS[:12].encode(), "not valid JSON"),
-        (b'[\n  "a",\n', "not valid JSON"),
-        (f"// limits\n/* of\n2026 */\n# {{\n{LIMITS}".encode(), "not valid JSON"),
-        (f"{LIMITS} // limits".encode(), "not valid JSON"),
-        (LIMITS.encode("utf-16"), "is UTF-16"),
-        (LIMITS.encode("utf-16")[:-3], "is UTF-16"),
-        (LIMITS.encode("utf-16-le"), "is UTF-16"),
-        ("blue\r\n".encode("utf-16"), "is UTF-16"),
-        (LIMITS.encode("latin-1"), "is not UTF-8"),
-        (LIMITS.encode() + bytes(8), "has zero bytes"),
+        (b"", ""),
+        (b"burst: 20", "burst: 20"),
+        (LIMITS[:12].encode(), LIMITS[:12]),
+        (f"{LIMITS} // limits".encode(), f"{LIMITS} // limits"),
+        (b"[NaN]", "[NaN]"),
+        (LIMITS.encode("latin-1"), LIMITS.encode("latin-1")),
+        (LIMITS.encode("utf-16")[:-3], LIMITS.encode("utf-16")[:-3]),
+        (LIMITS.encode() + bytes(8), LIMITS.encode() + bytes(8)),
     ],
 )
-def test_doubtful_input_is_stored_with_a_warning(
-    shell: Shell, content: bytes, problem: str
+def test_invalid_json_is_rejected_only_in_a_json_file(
+    shell: Shell, tmp_path: Path, content: bytes, value: str | bytes
 ) -> None:
-    assert problem in shell("key", "put", "k", stdin=content).output
-    stored = shell.client.keys.get("k")
-    form = "bytes" if isinstance(stored, bytes) else "text"
-    assert stored == (content if form == "bytes" else content.decode().removesuffix("\n"))
-    assert shell("key", "put", "k", "--as", form, stdin=content).output == ""
+    json_file, other = tmp_path / "limits.JSON", tmp_path / "limits.jsonc"
+    for file in json_file, other:
+        file.write_bytes(content)
+    shell.client.keys.put("k", "kept")
+    assert "not valid JSON" in shell("key", "put", "k", "--file", str(json_file), code=64).output
+    assert shell.client.keys.get("k") == "kept"
+    form = "bytes" if isinstance(value, bytes) else "text"
+    for source in ("-",), ("--file", str(other)), ("--file", str(json_file), "--as", form):
+        shell.client.keys.delete("k")
+        assert shell("key", "put", "k", *source, stdin=content).output == ""
+        assert shell.client.keys.get("k") == value
 
 
-def test_json_file_that_is_stored_as_text_gets_a_warning(shell: Shell, tmp_path: Path) -> None:
-    file = tmp_path / "limits.JSON"
-    for content in ("", "burst: 20", '"blue"'):
-        file.write_text(content)
-        assert "counts as text" in shell("key", "put", "k", "--file", str(file)).output
-        assert shell.client.keys.get("k") == content
+def test_name_of_a_valid_json_file_does_not_choose_the_format(shell: Shell, tmp_path: Path) -> None:
+    file = tmp_path / "limits.json"
+    for content, value in (
+        (BOM + f"{LIMITS}\r\n".encode(), json.loads(LIMITS)),
+        (b'"blue"', '"blue"'),
+        (LIMITS.encode("utf-16"), LIMITS.encode("utf-16")),
+    ):
+        file.write_bytes(content)
+        assert shell("key", "put", "k", "--file", str(file)).output == ""
+        assert shell.client.keys.get("k") == value
 
 
-def test_other_formats_get_no_warning(shell: Shell) -> None:
-    for content in (b"[http]\nport = 1\n", b"# a\nb: {}", b"\x89PNG\0", b"a\0", b"\xff\xfe\1\0"):
-        assert shell("key", "put", "k", stdin=content).output == ""
-
-
-def test_chosen_format_converts_utf_16(shell: Shell) -> None:
-    for form, value in (("json", json.loads(LIMITS)), ("text", LIMITS)):
-        shell("key", "put", "k", "--as", form, stdin=f"{LIMITS}\r\n".encode("utf-16"))
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le"])
+def test_chosen_format_converts_utf_16(shell: Shell, encoding: str) -> None:
+    for form, value in (("json", {"burst": 20}), ("text", '{"burst": 20}')):
+        shell("key", "put", "k", "--as", form, stdin='{"burst": 20}\r\n'.encode(encoding))
         assert shell.client.keys.get("k") == value
 
 
