@@ -41,10 +41,8 @@ FULL_ONLY = (
     "tests/server/operations/test_traces.py",
     "tests/server/process/test_lost_files.py",
     "tests/server/process/test_process.py",
-    # They run the released builds.
-    "tests/client/test_public_api.py",
+    # It runs the released builds.
     "tests/machine/compatibility/test_released.py",
-    "tests/server/test_released_interfaces.py",
     # Each takes about 8 s of processor time.
     "tests/consensus/storage/test_journal_crashes.py::test_killed_at_every_operation",
     "tests/server/connections/test_attacks.py::test_frames_are_not_kept",
