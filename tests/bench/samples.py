@@ -3,17 +3,7 @@
 from __future__ import annotations
 
 from bench.machine_info import SyncFloor
-from bench.report.results import Figure, Results, Sample
-
-
-def figure(
-    system: str, *values: float, case: str = "leader, 64", scenario: str = "locks", cpu: float = 500
-) -> Figure:
-    """Return a figure with one sample per value."""
-    samples = [
-        Sample(value, p50=2.0, p99=9.0, longest=20.0, cpu=cpu, generator=0.01) for value in values
-    ]
-    return Figure(scenario, case, system, "cycles/s", more_is_better=True, samples=samples)
+from bench.report.results import Figure, Results
 
 
 def results(*figures: Figure) -> Results:

@@ -1,16 +1,10 @@
-"""A minimal lock server for testing the benchmark. Tests can make it respond wrongly.
-
-Run as `python -m tests.bench.stub PORT ALL_PORTS`, it is a node of a fake cluster: the first
-listening node of the list is the leader, and every node accepts writes.
-"""
+"""A minimal lock server for testing the benchmark. Tests can make it respond wrongly."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 import re
-import socket
-import sys
 from collections import Counter
 from collections.abc import Callable
 
@@ -35,7 +29,6 @@ class LockServer:
     def __init__(self, misbehave: Misbehave | None = None) -> None:
         self.requests: Counter[str] = Counter()
         self.held: dict[str, int] = {}
-        self.names: set[str] = set()
         self.heads: list[str] = []
         self.connections = 0
         self.port = 0
@@ -58,10 +51,7 @@ class LockServer:
         self.requests[kind] += 1
         if wrong is not None:
             return wrong
-        if kind == "status":
-            return self.status()
         name = path.split("/")[3]
-        self.names.add(name)
         asked = json.loads(body)
         if kind == "acquire":
             self._token += 1
@@ -71,9 +61,6 @@ class LockServer:
             return response(409, {"type": "not-holder"})
         del self.held[name]
         return response(200, {"released": True})
-
-    def status(self) -> bytes:
-        return response(200, {"node": "n1", "leader": "n1", "revision": 1, "term": 1})
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.connections += 1
@@ -93,39 +80,3 @@ class LockServer:
             pass  # the client disconnected
         finally:
             writer.close()
-
-
-class Member(LockServer):
-    """A node of the fake cluster."""
-
-    def __init__(self, port: int, ports: list[int]) -> None:
-        super().__init__(self._not_yet)
-        self.port = port
-        self._ports = ports
-        self._refusals = 2
-
-    def status(self) -> bytes:
-        leader = next(port for port in self._ports if port == self.port or _listens(port))
-        status = {"node": str(self.port), "leader": str(leader), "revision": 7, "term": 1}
-        return response(200, status)
-
-    def _not_yet(self, path: str, number: int) -> Answer:
-        """Refuse the first writes after a kill, as a cluster without a leader does."""
-        if "failover" not in path or self._refusals == 0:
-            return None
-        self._refusals -= 1
-        return response(503, {"type": "no-leader"})
-
-
-def _listens(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
-
-
-async def main() -> None:
-    async with Member(int(sys.argv[1]), [int(port) for port in sys.argv[2].split(",")]):
-        await asyncio.Event().wait()
-
-
-if __name__ == "__main__":
-    asyncio.run(main())

@@ -23,7 +23,6 @@ PACKAGES = {
     # aiomysql 0.3.2 raises TypeError for every `bytes` parameter beside PyMySQL 1.2.4.
     "aiomysql": ("aiomysql",),
     "asyncmy": ("asyncmy",),
-    "dbos": ("dbos", "croniter", "python-dateutil", "six"),
     "django": ("Django", "asgiref", "sqlparse"),
     "dtmcli": ("dtmcli",),
     "mysql.connector": ("mysql-connector-python",),
