@@ -41,8 +41,6 @@ MANUAL = Plan(seconds=2, repeat=3, minutes=math.inf)
 """Plan of `--manual`, which must fit into 15 minutes. A time limit would drop rounds or tables."""
 
 NAMES = {**ALL, "stages": STAGES, **PARTS}
-ALIASES = {"variants": "locks"}
-"""Former scenario → the one that reports its main figure."""
 
 
 def main(argv: list[str]) -> int:
@@ -309,7 +307,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _names(known: Mapping[str, object]) -> Callable[[str], list[str]]:
     def convert(text: str) -> list[str]:
-        names = [ALIASES.get(name, name) for name in text.split(",") if name]
+        names = [name for name in text.split(",") if name]
         for name in names:
             if name not in known:
                 raise argparse.ArgumentTypeError(f"{name!r} is not one of {', '.join(known)}")

@@ -61,10 +61,10 @@ def register(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 def _main(options: argparse.Namespace) -> int:
     """Run the command. Raises OSError if the table or the record cannot be written."""
-    from chaos.mutation.catalogue import ALIASES, MUTATIONS
+    from chaos.mutation.catalogue import MUTATIONS
     from chaos.mutation.search import Finding
 
-    names = dict.fromkeys(ALIASES.get(name, name) for name in options.only or MUTATIONS)
+    names = dict.fromkeys(options.only or MUTATIONS)
     unknown = [name for name in names if name not in MUTATIONS]
     if unknown:
         return _usage_error(f"unknown mutation {unknown[0]!r}; see --list")

@@ -28,8 +28,6 @@ from raftcoord.machine.machine import Applied, Machine
 from raftcoord.machine.store.alarms import Alarm
 from raftcoord.machine.store.feed import shown
 
-Request = RequestId  # alias
-
 __all__ = [
     "COLLECTIONS",
     "Alarm",
@@ -39,7 +37,6 @@ __all__ = [
     "LockGranted",
     "LockReleased",
     "Machine",
-    "Request",
     "RequestId",
     "SessionEvent",
     "TransactionEvent",

@@ -135,8 +135,6 @@ class LocalNode:
         for process in held:
             process()
 
-    let_go = resume  # alias
-
     def advance(self, milliseconds: int) -> None:
         """Move cluster time forward and fire the expired timers."""
         self.time += milliseconds

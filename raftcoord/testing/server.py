@@ -2,7 +2,6 @@
 
 import itertools
 import random
-from operator import attrgetter
 from typing import Any
 
 from raftcoord.machine.machine import Applied, Machine
@@ -101,7 +100,3 @@ class InMemoryServer:
         self.gateway.on_applied(revision, applied)
         if self.notifier is not None:
             self.notifier.applied(applied.events)
-
-    # Aliases, for functions that are passed to `MemoryCluster.do`.
-    front = property(attrgetter("context"))
-    manager = property(attrgetter("http_server"))

@@ -147,7 +147,7 @@ def test_concurrent_starts_recover_from_an_interrupted_one(tmp_path: Path) -> No
         ("cluster up --help", 0, "--detach"),
         ("cluster", 2, "start the nodes"),
         ("cluster kill x", 2, "is not a node"),
-        ("tests --help", 0, "--slow"),
+        ("tests --help", 0, "--all"),
     ],
 )
 def test_help_needs_no_installation(tmp_path: Path, command: str, status: int, text: str) -> None:

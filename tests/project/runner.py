@@ -1,6 +1,6 @@
 """`python3 -m tests`: run the static checks, then the quick tests.
 
---all   run all tests (alias: --slow)
+--all   run all tests
 --fast  skip the static checks
 
 Other arguments go to pytest; without any, the tests run in several processes. A path selects all
@@ -71,9 +71,9 @@ def main(argv: list[str]) -> int:
 
 def pytest_arguments(argv: list[str]) -> list[str]:
     """Return the caller's arguments for pytest, preceded by the defaults that they may override."""
-    given = [argument for argument in argv if argument not in ("--fast", "--all", "--slow")]
+    given = [argument for argument in argv if argument not in ("--fast", "--all")]
     cores = min(2, os.cpu_count() or 1)
-    if {"--all", "--slow"} & set(argv):
+    if "--all" in argv:
         selection, processes = ["-m", ALL], cores
     else:
         selection = ["-m", "not slow" if any(map(_is_test_path, given)) else "quick"]

@@ -76,8 +76,7 @@ def test_every_public_method_of_the_clients_is_in_the_reference() -> None:
         if inspect.isfunction(function := getattr(member, "fget", member))
         if not name.startswith("_") and function.__module__.startswith("raftcoord")
     }
-    internal = {"Transaction.deal", "AsyncTransaction.deal"}
-    assert methods - set(re.findall(r"^#### `(.*)`", pages, re.M)) <= internal
+    assert methods - set(re.findall(r"^#### `(.*)`", pages, re.M)) == set()
 
 
 def test_signatures_show_what_the_caller_passes_and_gets() -> None:

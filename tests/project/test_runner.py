@@ -54,13 +54,13 @@ def test_a_static_check_decides_a_run_whose_tests_pass(status: int) -> None:
         ("tests/contrib -x", "not slow"),
         ("./tests/contrib/postgres/two_phase/test_postgres.py::test_a", "not slow"),
         ("--all", ALL),
-        ("--fast --slow tests/contrib", ALL),
+        ("--fast --all tests/contrib", ALL),
     ],
 )
 def test_arguments_select_a_tier(line: str, selection: str) -> None:
     arguments = pytest_arguments(line.split())
     assert arguments[:2] == ["-m", selection]
-    assert not {"--fast", "--all", "--slow"} & set(arguments)
+    assert not {"--fast", "--all"} & set(arguments)
 
 
 @pytest.mark.parametrize(

@@ -124,13 +124,6 @@ def test_a_lost_answer_does_nothing_twice() -> None:
         assert client.lock("a").try_lock() is not None
 
 
-def test_do_accepts_the_aliases_of_the_server() -> None:
-    with MemoryCluster() as cluster:
-        server = cluster.do(lambda server: server)
-        assert (server.front, server.manager) == (server.context, server.http_server)
-        assert server.node.let_go == server.node.resume
-
-
 def test_an_open_cluster_does_not_keep_its_process_alive() -> None:
     program = (
         "import atexit; from raftcoord.testing import MemoryCluster;"

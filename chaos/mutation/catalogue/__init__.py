@@ -69,6 +69,3 @@ _ALL = [mutation for file in sorted(_FOLDER.glob("*.toml")) for mutation in _rea
 
 MUTATIONS = {mutation.name: mutation for mutation in _ALL}
 assert len(MUTATIONS) == len(_ALL), "two mutations have one name"
-
-ALIASES: dict[str, str] = msgspec.toml.decode((_FOLDER.parent / "aliases.toml").read_bytes())
-"""Former name → current name."""

@@ -44,9 +44,6 @@ class AsyncTransaction(Handle):
             raise Misused(text, reason="not-begun")
         return self._handle
 
-    deal = _active
-    """Alias kept for compatibility."""
-
     @property
     def id(self) -> int:
         """The id that the cluster assigned to the transaction."""

@@ -42,9 +42,6 @@ class Transaction(Handle):
             raise Misused(text, reason="not-begun")
         return self._handle
 
-    deal = _active
-    """Alias kept for compatibility."""
-
     @property
     def id(self) -> int:
         """The id that the cluster assigned to the transaction."""

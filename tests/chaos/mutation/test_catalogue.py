@@ -10,7 +10,7 @@ import pytest
 
 import raftcoord
 from chaos.mutation import record
-from chaos.mutation.catalogue import ALIASES, MUTATIONS
+from chaos.mutation.catalogue import MUTATIONS
 from chaos.mutation.patching import CannotPatch, compile_patch, nested_code
 from chaos.simulation.faults import FAULTS
 from chaos.workloads import Workload, workload
@@ -58,7 +58,5 @@ def test_profiles_use_existing_faults_and_workloads() -> None:
         assert all(issubclass(workload(name), Workload) for name in mutation.profile.workloads)
 
 
-def test_record_and_aliases_match_the_catalogue() -> None:
+def test_record_matches_the_catalogue() -> None:
     assert record.load().keys() == MUTATIONS.keys(), "run: chaos mutate --record --only NAME"
-    assert set(ALIASES.values()) <= MUTATIONS.keys()
-    assert not ALIASES.keys() & MUTATIONS.keys()

@@ -28,10 +28,10 @@ def test_catch_by_another_check_is_reported_and_recorded(
 ) -> None:
     """Every seed catches this mutation, so the recorded seed stays only if it is tried first."""
     monkeypatch.setattr(record, "FILE", tmp_path / "record.toml")
-    name, former_name, untouched = "batch-replies-swapped", "batch-answers-swapped", Catch("x", 2)
+    name, untouched = "batch-replies-swapped", Catch("x", 2)
     record.save({name: Catch("former check", 7), "vote-twice": untouched, "deleted": untouched})
 
-    assert mutate("--only", former_name, "--jobs", "1", "--record") == 0
+    assert mutate("--only", name, "--jobs", "1", "--record") == 0
 
     assert "former check" in capsys.readouterr().out
     catches = record.load()

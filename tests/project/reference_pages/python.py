@@ -35,7 +35,7 @@ OUTLINES = dict(part.split(" -->\n", 1) for part in _OUTLINE.split("<!-- page ")
 _PLUGINS = ("Scheduler", "Executor", "RaftcoordDriver", "RaftcoordLock")
 """Classes that implement another library's interface, whose manual describes the methods."""
 _INTERNAL = re.compile(
-    r"\w+\.(_.*|deal|to_wire|from_wire)|MemoryCluster\.do"
+    r"\w+\.(_.*|to_wire|from_wire)|MemoryCluster\.do"
     r"|HashRing\.(?!(owner|lookup|joined|left|changed|members|size)$).*"
 )
 """Members that the reference omits."""
