@@ -29,7 +29,6 @@ from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.consensus.transport.peers import PeerAddress
 from raftcoord.errors import ConfigInvalid, DataDamaged, DataMissing, RaftcoordError
 from raftcoord.machine.successor import Successor
-from raftcoord.server.config.aliases import aliases_of
 from raftcoord.server.config.config import Config, load
 from raftcoord.server.config.sources import PREFIX
 from raftcoord.server.process import CANNOT_START, node_settings
@@ -60,7 +59,6 @@ _NEEDS_INTACT_DATA = (
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option(
     "--force",
-    *aliases_of("--force"),
     is_flag=True,
     help="Proceed even if other members are reachable or this one was not a voter.",
 )

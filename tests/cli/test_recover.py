@@ -80,8 +80,8 @@ def test_recover_runs_only_after_all_safety_checks_pass(
     port = int(config.read_text().rpartition(":")[2].split('"')[0])
     with socket.create_server(("127.0.0.1", port)):
         assert "n3 answers at 127.0.0.1:" in recover(config, force, "--yes", code=78)
-        for flag in ("--force", "--anyway"):
-            assert "pass --yes" in recover(config, force, flag, code=78)
+        assert "pass --yes" in recover(config, force, "--force", code=78)
+        assert "No such option" in recover(config, force, "--anyway", code=64)
     again = [force, "--yes", "--after"]
     assert "orders-2 belongs to an earlier cluster" in recover(config, *again, "orders-2", code=78)
     unconfirmed = recover(config, force, "--after", "tried", code=78)

@@ -37,7 +37,6 @@ def serve(*arguments: str) -> Any:
         (["--dev", "--config", "x.toml"], "config"),
         (["--init", "--join"], "mutually exclusive"),
         (["--init", "--auto"], "--auto cannot be used"),
-        (["--dev", "--limits-patience", "1", "--limits-target-latency", "2"], "its alias"),
         ([], "cluster.members"),
     ],
 )
@@ -92,24 +91,20 @@ def test_flags_select_the_start_mode(
     assert (config.http.port, config.http.simple, how) == (8888, False, start)
 
 
-@pytest.mark.parametrize(
-    ("alias", "flag", "value"),
-    [
-        ("--limits-patience", "--limits-target-latency", "100ms"),
-        ("--limits-commands", "--limits-max-pending-commands", "100"),
-        ("--limits-waiting", "--limits-max-lock-waiters", "100"),
-    ],
-)
-def test_an_alias_flag_works_but_is_not_listed(
-    ran: list[tuple[Config, str]], alias: str, flag: str, value: str
+@pytest.mark.parametrize("name", ["patience", "commands", "waiting"])
+def test_an_unknown_limit_starts_no_node(
+    ran: list[tuple[Config, str]], monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    for arguments in ((alias, value), (flag, value), ()):
-        assert serve("--dev", *arguments).exit_code == 0
-    by_alias, by_flag, default = (config.limits for config, _ in ran)
-    assert by_alias == by_flag != default
-    usage = serve("--help").output
-    assert flag in usage
-    assert alias not in usage
+    by_flag = serve("--dev", f"--limits-{name}", "100")
+    assert by_flag.exit_code != 0
+    assert "No such option" in by_flag.output
+
+    variable = f"RAFTCOORD_LIMITS_{name.upper()}"
+    monkeypatch.setenv(variable, "100")
+    by_variable = serve("--dev")
+    assert by_variable.exit_code == 78
+    assert f"{variable} (environment): is unknown" in by_variable.output
+    assert not ran
 
 
 def test_help_names_every_key() -> None:

@@ -1,6 +1,6 @@
 """A node's configuration.
 
-- `sections`: every key with its type, default, bounds and help text; `aliases` has other names.
+- `sections`: every key with its type, default, bounds and help text.
 - `keys`: the parsing and validation of one key.
 - `sources`: readers for the file, the environment and the flags.
 - `config`: `Config` and `load`.

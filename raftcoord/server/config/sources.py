@@ -8,9 +8,8 @@ from typing import Any
 
 from raftcoord.errors import ConfigInvalid
 from raftcoord.inputs import parse_toml
-from raftcoord.server.config.aliases import KEY_ALIASES
 from raftcoord.server.config.keys import LISTS, TEXTS, Key, address_problem, name_problem
-from raftcoord.server.config.sections import ACCEPTED_KEYS, KEYS
+from raftcoord.server.config.sections import KEYS
 
 PREFIX = "RAFTCOORD_"
 
@@ -97,22 +96,22 @@ def from_file(document: dict[str, Any], path: str | None) -> dict[str, Setting]:
             raise invalid(section, path, "is not a table", f"a table [{section}]")
         for word, value in table.items():
             name = f"{section}.{word}"
-            if name not in ACCEPTED_KEYS:
+            if name not in KEYS:
                 known = sorted(one.name for one in KEYS.values() if one.section == section)
                 raise invalid(name, path, "is unknown", ", ".join(known))
-            key = ACCEPTED_KEYS[name]
+            key = KEYS[name]
             is_text = isinstance(value, str) and key.kind not in TEXTS
             checked = _check(key, key.parse(value) if is_text else value, str(path))
             if key.kind == "path" and (name, checked) != ("audit.file", "-"):
                 # Paths are relative to the file, not to the working directory.
                 checked = str(Path(str(path)).resolve().parent / checked)
             found[name] = Setting(checked, str(path))
-    return _resolve_aliases(found)
+    return found
 
 
 def from_environment(environment: Mapping[str, str]) -> dict[str, Setting]:
     """Return the validated settings of the RAFTCOORD_ variables, by key."""
-    by_variable = {key.variable(PREFIX): key for key in ACCEPTED_KEYS.values()}
+    by_variable = {key.variable(PREFIX): key for key in KEYS.values()}
     ours = tuple(f"{PREFIX}{key.section.upper()}_" for key in KEYS.values())
     found = {}
     # Upper case comes last, so it overrides the same variable in lower case.
@@ -125,39 +124,19 @@ def from_environment(environment: Mapping[str, str]) -> dict[str, Setting]:
                 continue  # a compose file with `${PORT:-}` sets it to "" if PORT is missing
             source = f"environment {variable}"
             found[str(key)] = Setting(_check(key, key.parse(text), source), source)
-        elif variable.startswith(ours):
+        elif variable.upper().startswith(ours):
             known = sorted(one.variable(PREFIX) for one in KEYS.values())
             raise invalid(variable, "environment", "is unknown", ", ".join(known))
-    return _resolve_aliases(found)
+    return found
 
 
 def from_flags(flags: Mapping[str, Any]) -> dict[str, Setting]:
     """Return the validated settings of the given flags, by key."""
     found = {}
     for name, value in flags.items():
-        source = f"flag {ACCEPTED_KEYS[name].flag}"
-        parsed = ACCEPTED_KEYS[name].parse(value) if isinstance(value, str) else value
-        found[name] = Setting(_check(ACCEPTED_KEYS[name], parsed, source), source)
-    return _resolve_aliases(found)
-
-
-def _resolve_aliases(found: dict[str, Setting]) -> dict[str, Setting]:
-    """Replace aliases by their keys within one source, so that precedence ignores the spelling.
-
-    Raises:
-        ConfigInvalid: a key and its alias have different values.
-    """
-    for alias, name in KEY_ALIASES.items():
-        if (aliased := found.pop(alias, None)) is None:
-            continue
-        setting = found.setdefault(name, aliased)
-        if setting.value != aliased.value:
-            raise invalid(
-                name,
-                setting.source,
-                f"is {setting.value}, but its alias {alias} ({aliased.source}) is {aliased.value}",
-                "only one of the two names, or the same value for both",
-            )
+        source = f"flag {KEYS[name].flag}"
+        parsed = KEYS[name].parse(value) if isinstance(value, str) else value
+        found[name] = Setting(_check(KEYS[name], parsed, source), source)
     return found
 
 

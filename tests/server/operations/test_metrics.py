@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from raftcoord.commands import BeginTransaction, KeyBounds
-from raftcoord.server.config.aliases import METRIC_ALIASES
 from raftcoord.server.gateway.gateway import AGES_SLACK, TransactionAges
 from raftcoord.server.operations.health import backlog
 from raftcoord.server.operations.telemetry import metrics
@@ -76,13 +75,12 @@ async def test_keys_and_their_history_are_counted(monkeypatch: pytest.MonkeyPatc
 
 
 @in_loop
-async def test_an_alias_has_the_samples_of_its_metric() -> None:
+async def test_leadership_and_concurrency_limits_are_exported() -> None:
     async with served() as server:
         found = await samples(server)
-    assert value(found, "raftcoord_leads") == value(found, "raftcoord_is_leader") == 1
+    assert value(found, "raftcoord_is_leader") == 1
     for what, limit in (("commands", 8_192), ("reads", 16_384)):
         assert value(found, "raftcoord_concurrency_limit", what=what) == limit
-        assert value(found, "raftcoord_taken_at_once", what=what) == limit
 
 
 @in_loop
@@ -102,7 +100,6 @@ async def test_the_manual_dashboard_and_alerts_use_existing_metrics() -> None:
         await server.get("/livez")
         names = {name for name, _ in await samples(server)}
     families = {re.sub("_(bucket|count|sum)$", "", name) for name in names}
-    families -= METRIC_ALIASES.keys()  # the manual lists them in its table of aliases
     files = {
         name: (PAGES / "monitoring" / name).read_text() for name in ("grafana.json", "alerts.yml")
     }

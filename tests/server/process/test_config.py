@@ -1,4 +1,4 @@
-"""Configuration sources, precedence, aliases and error messages."""
+"""Configuration sources, precedence and error messages."""
 
 import asyncio
 from dataclasses import replace
@@ -388,47 +388,23 @@ def test_limits_have_defaults_and_can_be_set(folder: Path) -> None:
     assert limits == LimitsConfig(requests_per_second=50, target_latency=0.1, watches=9)
 
 
-ALIASES = [
-    ("patience", "target_latency", 0.1, 0.2),
-    ("commands", "max_pending_commands", 100, 200),
-    ("waiting", "max_lock_waiters", 100, 200),
-]
-
-
-def limits_from(folder: Path, **sources: dict[str, float]) -> LimitsConfig:
-    """Load limits that are given by source: `file`, `environment` or `flags`."""
-    file, environment, flags = (
-        sources.get(source, {}).items() for source in ("file", "environment", "flags")
-    )
-    return loaded(
-        folder,
-        GOOD + "[limits]\n" + "".join(f"{name} = {value}\n" for name, value in file),
-        {f"RAFTCOORD_LIMITS_{name.upper()}": str(value) for name, value in environment},
-        {f"limits.{name}": str(value) for name, value in flags},
-    ).limits
-
-
-@pytest.mark.parametrize("source", ["file", "environment", "flags"])
-@pytest.mark.parametrize(("alias", "name", "value", "other"), ALIASES)
-def test_an_alias_sets_its_key_and_must_not_contradict_it(
-    folder: Path, source: str, alias: str, name: str, value: float, other: float
+@pytest.mark.parametrize(
+    ("unknown", "known"),
+    [
+        ("patience", "target_latency"),
+        ("commands", "max_pending_commands"),
+        ("waiting", "max_lock_waiters"),
+    ],
+)
+def test_an_unknown_limit_is_rejected_with_the_known_ones(
+    folder: Path, unknown: str, known: str
 ) -> None:
-    for given in ({name: value}, {alias: value}, {name: value, alias: value}):
-        assert getattr(limits_from(folder, **{source: given}), name) == value
-    conflict = rf"^limits.{name} .* is {value}, but its alias limits.{alias} .* is {other};"
-    with pytest.raises(ConfigInvalid, match=conflict):
-        limits_from(folder, **{source: {name: value, alias: other}})
-    with pytest.raises(ConfigInvalid, match=rf"^limits.{alias} .* out of range"):
-        limits_from(folder, **{source: {alias: 0}})
-
-
-@pytest.mark.parametrize(("lower", "higher"), [("file", "environment"), ("environment", "flags")])
-def test_precedence_is_the_same_for_a_key_and_its_alias(
-    folder: Path, lower: str, higher: str
-) -> None:
-    for first, second in (("waiting", "max_lock_waiters"), ("max_lock_waiters", "waiting")):
-        limits = limits_from(folder, **{lower: {first: 100}, higher: {second: 200}})
-        assert limits.max_lock_waiters == 200
+    with pytest.raises(ConfigInvalid, match=rf"^limits.{unknown} .* is unknown; .*{known}"):
+        loaded(folder, f"{GOOD}[limits]\n{unknown} = 100\n")
+    variable = f"RAFTCOORD_LIMITS_{unknown.upper()}"
+    for spelling in (variable, variable.lower()):
+        with pytest.raises(ConfigInvalid, match=rf"^{spelling} .* is unknown; .*{known.upper()}"):
+            loaded(folder, GOOD, {spelling: "100"})
 
 
 def test_audit_log_and_client_cas_are_configurable(folder: Path) -> None:

@@ -22,7 +22,6 @@ from raftcoord.consensus.timing import BOUNDS, Timing
 from raftcoord.incremental import Incremental
 from raftcoord.machine.budget import MEMORY
 from raftcoord.machine.transactions.table import LISTED
-from raftcoord.server.config.aliases import aliases_of
 from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.flow.quotas import Quotas
 from raftcoord.server.flow.start_queue import StartQueue
@@ -136,14 +135,6 @@ class _NodeCollector(Collector):
         self._backlog = backlog
 
     def collect(self) -> Iterable[Metric]:
-        for metric in self._metrics():
-            yield metric
-            for name in aliases_of(metric.name):
-                alias = GaugeMetricFamily(name, f"Alias of {metric.name}")
-                alias.samples = [sample._replace(name=name) for sample in metric.samples]
-                yield alias
-
-    def _metrics(self) -> Iterator[Metric]:
         status = self._context.status()
         yield from _requests(self._context)
         yield from _consensus(status)
