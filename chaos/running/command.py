@@ -73,7 +73,7 @@ def register(commands: Any) -> None:
     run.add_argument(
         "--kinds",
         help="comma-separated faults, `all` for all supported ones, or `list` to print them"
-        " (default: all but power cuts, aliases and those that need root)",
+        " (default: all but power cuts and those that need root)",
     )
     run.add_argument(
         "--namespaces",

@@ -32,13 +32,7 @@ MAX_NAMED: Final = 3
 _log = logging.getLogger("raftcoord.client")
 _encode: Final = msgspec.msgpack.Encoder().encode  # the encoding of the stream
 _DURATIONS: Final = ("delay", "hold_at_least", "max_hold")
-
-
-class _Default(float):
-    """A default value that can be distinguished from an equal value passed by the caller."""
-
-
-RETRY_TIMEOUT: Final[float] = _Default(10.0)
+RETRY_TIMEOUT: Final = 10.0
 """Default seconds to keep retrying while the cluster cannot serve a request."""
 
 
@@ -461,14 +455,9 @@ def _parse_headers(headers: object) -> dict[str, str]:
     }
 
 
-def parse_retry_timeout(retry_timeout: Duration, patience: Duration) -> float:
-    """Return the seconds given as `retry_timeout` or as its alias `patience`. Raises Malformed."""
-    if patience is RETRY_TIMEOUT:
-        return arguments.seconds("retry_timeout", retry_timeout, positive=True, high=math.inf)
-    if retry_timeout is not RETRY_TIMEOUT:
-        text = "patience is an alias of retry_timeout; pass only retry_timeout"
-        raise Malformed(text, field="patience", allowed="one of retry_timeout and patience")
-    return arguments.seconds("patience", patience, positive=True, high=math.inf)
+def parse_retry_timeout(value: Duration) -> float:
+    """Return a client's `retry_timeout` in seconds. Raises Malformed."""
+    return arguments.seconds("retry_timeout", value, positive=True, high=math.inf)
 
 
 def parse_request_timeout(value: Duration | None) -> float:

@@ -48,14 +48,7 @@ TIMEOUT: Final = 30.0
 START_STOP_TIMEOUT: Final = 3.0
 """Retry timeout while the coordinator starts or stops, in seconds."""
 TLS_OPTIONS: Final = ("ca", "cert", "key")
-CLIENT_OPTIONS: Final = (
-    *TLS_OPTIONS,
-    "cluster",
-    "credential",
-    "retry_timeout",
-    "patience",
-    "request_timeout",
-)
+CLIENT_OPTIONS: Final = (*TLS_OPTIONS, "cluster", "credential", "retry_timeout", "request_timeout")
 T = TypeVar("T")
 
 
@@ -66,7 +59,7 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     - `timeout`: seconds without a heartbeat after which a member is removed. Defaults to 30.
     - `lock_timeout`: seconds after which a lock is released if this process dies. Defaults to 30.
-    - `retry_timeout`: see `Client`. `patience` is an alias.
+    - `retry_timeout`: see `Client`.
     - `request_timeout`: see `Client`. Heartbeats, leaving, standing down and `stop` are exempt.
     - `ca`, `cert`, `key`: see `Client`. Each implies TLS.
     - `cluster`, `credential`: see `Client`.
@@ -89,6 +82,9 @@ class RaftcoordDriver(coordination.CoordinationDriverCachedRunWatchers):
             member_id = _binary("member_id", member_id)
         super().__init__(member_id, parsed_url, options)
         given = utils.collapse(options)
+        # Other unknown options pass, because services send the same ones to every tooz driver.
+        if "patience" in given:
+            raise ToozError("the option patience is not supported; use retry_timeout")
         with translate_errors():
             self._timeout = _ttl("timeout", given)
             self._lock_timeout = _ttl("lock_timeout", given)

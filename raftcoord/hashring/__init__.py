@@ -31,9 +31,6 @@ from raftcoord.hashring.table import Table
 DEFAULT_VIRTUAL_NODES = ALGORITHMS["md5"].virtual_nodes
 """Default number of points of a member of weight 1, with `md5`."""
 
-moved_in_steps = moved_incrementally
-owned_in_steps = owned_incrementally
-
 __all__ = [
     "ALGORITHMS",
     "DEFAULT_BALANCE",
@@ -45,10 +42,8 @@ __all__ = [
     "Spread",
     "Table",
     "moved",
-    "moved_in_steps",
     "moved_incrementally",
     "owned",
-    "owned_in_steps",
     "owned_incrementally",
     "point_count",
     "points",

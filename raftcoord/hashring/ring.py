@@ -110,8 +110,6 @@ class HashRing:
         result._own, result.circle = yield from self._with_counts(self._counts(members))
         return result
 
-    changed_in_steps = changed_incrementally
-
     def _with_counts(
         self, counts: Mapping[str, int]
     ) -> Incremental[tuple[dict[str, tuple[bytes, ...]], Circle]]:

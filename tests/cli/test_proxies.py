@@ -70,7 +70,7 @@ def test_a_command_that_was_executed_succeeds(
 def test_a_command_without_any_answer_has_an_unknown_outcome(
     here: InspectedCluster, proxy: FaultyProxy, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(common, "Client", partial(Client, patience=0.3))
+    monkeypatch.setattr(common, "Client", partial(Client, retry_timeout=0.3))
     proxy.fail_writes("error page")
     code, output = run(proxy, [*name.split(), *COMMANDS[name](here)])
     assert code == UNKNOWN, output

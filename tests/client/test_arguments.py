@@ -71,27 +71,26 @@ def test_durations_accept_numbers_strings_and_timedeltas(driver: Driver) -> None
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
-@pytest.mark.parametrize("option", ["retry_timeout", "patience"])
 @pytest.mark.parametrize("value", [0, "soon", None, True, math.nan])
-def test_an_invalid_retry_timeout_is_rejected(kind: Any, option: str, value: Any) -> None:
-    with pytest.raises(Malformed, match=f"{option} is") as raised:
-        kind("localhost", **{option: value})
-    assert raised.value.fields["field"] == option
+def test_an_invalid_retry_timeout_is_rejected(kind: Any, value: Any) -> None:
+    with pytest.raises(Malformed, match="retry_timeout is") as raised:
+        kind("localhost", retry_timeout=value)
+    assert raised.value.fields["field"] == "retry_timeout"
 
 
 @pytest.mark.parametrize(
     ("options", "seconds"),
-    [({}, 10), ({"retry_timeout": 3}, 3), ({"patience": timedelta(seconds=4)}, 4)],
+    [({}, 10), ({"retry_timeout": 3}, 3), ({"retry_timeout": timedelta(seconds=4)}, 4)],
 )
-def test_patience_is_an_alias_of_retry_timeout(options: dict[str, Any], seconds: float) -> None:
+def test_retry_timeout_reaches_the_connection(options: dict[str, Any], seconds: float) -> None:
     cores = Client("localhost", **options)._core, AsyncClient("localhost", **options)._binding.core
     assert [core.connection.retry_timeout for core in cores] == [seconds, seconds]
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
-def test_retry_timeout_and_patience_exclude_each_other(kind: Any) -> None:
-    with pytest.raises(Malformed, match="pass only retry_timeout"):
-        kind("localhost", retry_timeout=10.0, patience=3)
+def test_an_unknown_option_of_a_client_is_rejected(kind: Any) -> None:
+    with pytest.raises(TypeError, match="patience"):
+        kind("localhost", patience=3)
 
 
 def test_false_means_not_to_wait(cluster: InspectedCluster) -> None:

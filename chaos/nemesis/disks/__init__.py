@@ -22,13 +22,6 @@ from chaos.nemesis.disks.power import PowerCut, PowerCutAll
 from chaos.nemesis.disks.tmpfs import FullTmpfs
 from chaos.nemesis.fault import Fault
 
-
-def _fuse_alias(kind: type[Fault]) -> type[Fault]:
-    """Return the same fault under the name `fuse-NAME`, which saved schedules may contain."""
-    fields = {"name": f"fuse-{kind.name}", "description": f"alias of {kind.name}", "default": False}
-    return type(kind.__name__, (kind,), fields)
-
-
 DISKS: tuple[type[Fault], ...] = (
     FailedSync,
     SlowSync,
@@ -40,7 +33,6 @@ DISKS: tuple[type[Fault], ...] = (
     FlippedJournal,
     FlippedSnapshot,
     FullTmpfs,
-    *map(_fuse_alias, (FailedSync, SlowSync, FullDisk, ReadError, FlippedRead)),
     PowerCut,
     PowerCutAll,
 )

@@ -213,7 +213,7 @@ def aimed(name: str, context: FaultContext, role: str | None) -> Fault:
 
 
 def test_every_fault_has_an_expected_effect() -> None:
-    assert {name for name, _, _ in EFFECTS} == {name.removeprefix("fuse-") for name in FAULTS}
+    assert {name for name, _, _ in EFFECTS} == set(FAULTS)
 
 
 @pytest.mark.parametrize(

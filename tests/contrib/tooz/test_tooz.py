@@ -35,8 +35,7 @@ def use(url, **options):
 
 
 use(f"raftcoord+https://{url}?{file}")
-use(f"raftcoord://{url}?{file}&timeout=20&patience=5")
-use(f"raftcoord://{url}?{file}&retry_timeout=5")
+use(f"raftcoord://{url}?{file}&timeout=20&retry_timeout=5")
 use(f"raftcoord://{url}", ca=ca, credential=open(credential, encoding="utf-16").read())
 for wrong, named in {
     f"raftcoord+https://{url}?ca={ca}": "credential",
@@ -46,7 +45,7 @@ for wrong, named in {
     f"raftcoord://{url}?{file}&cluster=other": "not other",
     f"raftcoord://{url}?timeout=30s": "timeout is '30s'",
     f"raftcoord://{url}?retry_timeout=soon": "retry_timeout is 'soon'",
-    f"raftcoord://{url}?patience=soon": "patience is 'soon'",
+    f"raftcoord://{url}?{file}&patience=5": "use retry_timeout",
 }.items():
     try:
         use(wrong)

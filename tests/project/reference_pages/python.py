@@ -132,15 +132,9 @@ def _with_heading(name: str) -> list[str]:
     return [
         key
         for key, (member, _) in _members(name).items()
-        if member.docstring or isinstance(member.node, Function) or _alias(name, member)
+        if member.docstring or isinstance(member.node, Function)
         if not _INTERNAL.fullmatch(f"{name}.{key}")
     ]
-
-
-def _alias(name: str, member: Definition) -> str | None:
-    """Return the member of a listed class for which `member` is another name."""
-    other = getattr(member.value, "id", None)
-    return other if other in _members(name) else None
 
 
 def _class(entry: Entry) -> Iterator[str]:
@@ -186,9 +180,6 @@ def _class_description(entry: Entry) -> Iterator[str]:
 def _member(entry: Entry, key: str) -> Iterator[str]:
     """Yield the blocks below the heading of a member."""
     member, variables = _members(entry.name)[key]
-    if other := _alias(entry.name, member):
-        yield _prose(entry, f"Alias of `{entry.name}.{other}`.\n")
-        return
     signature, *description = _describe(entry, member, variables)
     yield signature
     blocking = entry.blocking

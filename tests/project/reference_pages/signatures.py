@@ -95,9 +95,7 @@ class Printer(ast.NodeTransformer):
         if found in self.public:
             return ast.Name(self.public[found])
         value = found and found.value
-        if isinstance(value, ast.Call) and ast.unparse(value.func) == "_Default":
-            value = value.args[0]
-        elif isinstance(value, ast.Call):  # a type variable is shown as its bound, if it has one
+        if isinstance(value, ast.Call):  # a type variable is shown as its bound, if it has one
             value = next((each.value for each in value.keywords if each.arg == "bound"), None)
         if value is None:
             return node
