@@ -78,7 +78,7 @@ class Shop(AppConfig):
 DJANGO_DATABASES = """
 from django.db import connections, transaction
 from raftcoord.client import Client
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 from shop.models import Part
 settings.DATABASES["stock"] = dict(settings.DATABASES["default"])
 names = ("default", "stock")
@@ -86,7 +86,7 @@ def add(*parts):
     for name in names:
         transaction.set_autocommit(False, using=name)
     try:
-        with postgres.transaction(client, {name: connections[name] for name in names}):
+        with sql.transaction(client, {name: connections[name] for name in names}):
             for name, part in zip(names, parts):
                 with transaction.atomic(using=name):
                     Part(name=part, pieces=1).save(using=name, force_insert=True)

@@ -38,7 +38,9 @@ def section(page: str, name: str) -> str:
     return (FOLDER / page).read_text().split(f" `{name}`\n\n")[1].split("\n##")[0]
 
 
-@pytest.mark.parametrize("module", ["client", "simple", "testing", "hashring", "contrib.postgres"])
+@pytest.mark.parametrize(
+    "module", ["client", "simple", "testing", "hashring", "contrib.sql", "contrib.postgres"]
+)
 def test_every_exported_name_is_in_the_reference(module: str) -> None:
     """Objects are compared, so an alias counts, and another class of the same name does not."""
     names = import_module(f"raftcoord.{module}").__all__
@@ -51,7 +53,7 @@ def test_every_exported_name_is_in_the_reference(module: str) -> None:
         for name, source in entries()
         if name in names
     ]
-    paths = [f"raftcoord.{module}.{name}" for name in names]
+    paths = [f"raftcoord.{module}:{name}" for name in names]
     assert [path for path in paths if resolve_name(path) not in described] == []
 
 

@@ -117,13 +117,13 @@ def simple(address):
 def postgres(address):
     import psycopg
 
-    from raftcoord.contrib import postgres
+    from raftcoord.contrib import sql
 
     import_client()
-    assert all(getattr(postgres, name) for name in postgres.__all__)
+    assert all(getattr(sql, name) for name in sql.__all__)
     # The driver is chosen by the type alone, and then fails on this object.
     with suppress(AttributeError):
-        postgres.send(object.__new__(psycopg.Connection), {"a": "http://a.example"})
+        sql.send(object.__new__(psycopg.Connection), {"a": "http://a.example"})
 
 
 if __name__ == "__main__":

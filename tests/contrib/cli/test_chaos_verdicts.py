@@ -20,7 +20,7 @@ WORKER = """
 import contextlib, sys, time
 import psycopg
 from raftcoord.client import Client, RaftcoordError
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 
 dsn, form = sys.argv[1:]
 connection = psycopg.connect(dsn, autocommit=True)
@@ -29,7 +29,7 @@ def execute(statement, *values, fenced):
     with connection.transaction():
         if fenced:
             # With the grant itself, the fence would also reject a loss that the client knows of.
-            postgres.fence(connection, name=grant.name, token=grant.token, kind="lock")
+            sql.fence(connection, name=grant.name, token=grant.token, kind="lock")
         return connection.execute(statement, values).fetchone()[0]
 
 with Client() as client:

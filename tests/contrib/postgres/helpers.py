@@ -3,7 +3,7 @@
 from psycopg import Connection
 
 from raftcoord.client import Client, Message
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 from tests.contrib.harness.servers import USER
 
 
@@ -19,4 +19,4 @@ def outcomes(client: Client, db: Connection, wait: float = 0) -> list[str]:
     """Recover as if every pause had passed."""
     with db.transaction():
         db.execute("update raftcoord.queue set due = at")
-    return [part.outcome for part in postgres.recover(client, db, wait=wait)]
+    return [part.outcome for part in sql.recover(client, db, wait=wait)]

@@ -9,7 +9,7 @@ from typing import Any
 import psycopg
 
 from raftcoord.client import Message, receive
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 from tests.contrib.harness.servers import Server
 
 INSERT = "insert into effects (number, participant, action) values (%s, %s, %s)"
@@ -17,9 +17,9 @@ INSERT = "insert into effects (number, participant, action) values (%s, %s, %s)"
 
 def apply(
     db: psycopg.Connection, message: Message, during: Callable[[], object] = lambda: None
-) -> postgres.StepResponse:
+) -> sql.StepResponse:
     """Execute a request. The participant named by `meta["refuses"]` refuses after its work."""
-    with postgres.step(db, message) as step:
+    with sql.step(db, message) as step:
         for action in ("do", "undo", "confirm"):
             if getattr(step, action):
                 values = message.meta.get("number", 0), message.participant, action
@@ -37,14 +37,14 @@ def effects(server: Server) -> dict[tuple[int, str], str]:
 
 
 def serving(
-    secret: bytes, handle: Callable[[Message], postgres.StepResponse]
+    secret: bytes, handle: Callable[[Message], sql.StepResponse]
 ) -> AbstractContextManager[str]:
     """Serve signed requests, and yield the URL."""
     return listening(lambda headers, body: handle(receive(headers, body, secret)))
 
 
 @contextmanager
-def listening(respond: Callable[[Any, bytes], postgres.StepResponse]) -> Iterator[str]:
+def listening(respond: Callable[[Any, bytes], sql.StepResponse]) -> Iterator[str]:
     """Pass the headers and body of each request to a function, and yield the URL."""
 
     class Handler(BaseHTTPRequestHandler):

@@ -7,14 +7,14 @@ import sys
 
 import psycopg
 
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 from tests.contrib.postgres.participants import INSERT
 
 
 def order(dsn: str, url: str, number: int) -> None:
     db = psycopg.connect(dsn)
     db.execute(INSERT, (number, "order", "do"))
-    postgres.send(db, {"mail": url}, meta={"number": number})
+    sql.send(db, {"mail": url}, meta={"number": number})
     match number % 4:  # 0: before the commit
         case 1:
             db.commit()

@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from raftcoord.client import Message
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 from tests.contrib.harness.servers import USER, Server
 
 MAIL = {"mail": "https://mail.example/"}
@@ -37,20 +37,20 @@ class Service:
         await self.execute(f"insert into effects values (default, 0, 'stock', '{action}')")
 
     async def send(self, **options: Any) -> str:
-        send = postgres.async_send if self._is_async else postgres.send
+        send = sql.async_send if self._is_async else sql.send
         return await self.finish(send(self.connection, MAIL, **options))
 
     async def fence(self, *grant: Any, **options: Any) -> None:
-        fence = postgres.async_fence if self._is_async else postgres.fence
+        fence = sql.async_fence if self._is_async else sql.fence
         await self.finish(fence(self.connection, *grant, **options))
 
     @asynccontextmanager
-    async def step(self, message: Message) -> AsyncIterator[postgres.Step]:
+    async def step(self, message: Message) -> AsyncIterator[sql.Step]:
         if self._is_async:
-            async with postgres.async_step(self.connection, message) as step:
+            async with sql.async_step(self.connection, message) as step:
                 yield step
         else:
-            with postgres.step(self.connection, message) as step:
+            with sql.step(self.connection, message) as step:
                 yield step
 
     @asynccontextmanager

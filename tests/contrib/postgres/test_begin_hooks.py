@@ -9,7 +9,7 @@ from sqlalchemy import NullPool, create_engine, event, text
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import scoped_session, sessionmaker
 
-from raftcoord.contrib import postgres
+from raftcoord.contrib import postgres, sql
 from tests.cluster.harness import wait_for
 from tests.contrib.postgres.helpers import DO, STOCK, url
 from tests.contrib.postgres.participants import apply, effects
@@ -129,13 +129,13 @@ def test_two_phase_commit_and_recovery(preparing, raftcoord_client, hook):
     sessions = sessionmaker(engine)
     add_hook(hook, sessions, engine)
     with sessions.begin() as session:
-        with postgres.transaction(client, {"db": session}):
+        with sql.transaction(client, {"db": session}):
             session.execute(insert)
         session.execute(insert)
     with client.transaction(["db"], decide="auto") as begun, sessions.begin() as session:
-        with postgres.branch(client, begun.id, "db", session):
+        with sql.branch(client, begun.id, "db", session):
             session.execute(insert)
     with sessions.begin() as session:
-        assert postgres.recover(client, session) == []
+        assert sql.recover(client, session) == []
         session.execute(insert)
     assert preparing.do("table tenants") == [("shop",)] * 4

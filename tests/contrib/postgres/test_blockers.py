@@ -13,7 +13,7 @@ from sqlalchemy import NullPool, create_engine, text
 from sqlalchemy.orm import Session
 
 from raftcoord.client import Client
-from raftcoord.contrib import postgres
+from raftcoord.contrib import postgres, sql
 from raftcoord.contrib.postgres import blockers
 from raftcoord.errors import TransactionDecided
 from tests.cluster.harness import wait_for
@@ -71,7 +71,7 @@ def time_out(host: Server, raftcoord_client: Client) -> Callable[..., str]:
 
     def time_out(statement: str, dsn: str = host.dsn) -> str:
         with psycopg.connect(dsn) as db, pytest.raises(TransactionDecided) as caught:
-            with postgres.transaction(raftcoord_client, {"east": db}, timeout=SHORT) as begun:
+            with sql.transaction(raftcoord_client, {"east": db}, timeout=SHORT) as begun:
                 db.execute(statement)
         aborted = {"state": "aborted", "decision": "abort", "reason": "timeout"}
         assert caught.value.fields == {"id": begun.id, **aborted}
@@ -205,7 +205,7 @@ def test_only_the_failed_database_of_an_orm_is_searched(
     with session("postgres") as east, session("west") as west:
         sessions = {"postgres": east, "west": west}
         with pytest.raises(TransactionDecided) as caught:
-            with postgres.transaction(raftcoord_client, sessions, timeout=SHORT):
+            with sql.transaction(raftcoord_client, sessions, timeout=SHORT):
                 sessions[blocked].execute(text(DEBIT))
     assert is_blamed(str(caught.value)) == (blocked == "west")
 
@@ -214,7 +214,7 @@ def test_branch_names_the_part(host: Server, raftcoord_client: Client, abandon) 
     abandon(DEBIT)
     begun = raftcoord_client.tcc({"east": None}, timeout=SHORT)
     with host.connect() as db, pytest.raises(TransactionDecided) as caught:
-        with postgres.branch(raftcoord_client, begun.id, "east", db):
+        with sql.branch(raftcoord_client, begun.id, "east", db):
             db.execute(DEBIT)
     assert is_blamed(str(caught.value))
 
@@ -224,9 +224,9 @@ def test_lower_timeout_keeps_its_error_and_gets_one_note(
 ) -> None:
     abandon(f"{DEBIT}; {FENCE}")
     with host.connect(options="-c lock_timeout=20") as db:
-        for work in (lambda: db.execute(DEBIT), lambda: postgres.fence(db, name="stock", token=2)):
+        for work in (lambda: db.execute(DEBIT), lambda: sql.fence(db, name="stock", token=2)):
             with pytest.raises(errors.LockNotAvailable) as caught:
-                with postgres.transaction(raftcoord_client, {"east": db}):
+                with sql.transaction(raftcoord_client, {"east": db}):
                     work()
             assert sum(map(is_blamed, caught.value.__notes__)) == 1
             assert GID not in str(caught.value)
@@ -257,8 +257,8 @@ def test_part_is_named_among_many_tables_and_with_any_date_style(host: Server, a
     abandon(f"{touched}; {DEBIT}", dbname="large")
     options = "-c lock_timeout=20 -c DateStyle=German"
     with host.connect(dbname="large", options=options) as db:
-        with pytest.raises(errors.LockNotAvailable) as caught, postgres.step(db, DO):
-            postgres.fence(db, name="other", token=1)
+        with pytest.raises(errors.LockNotAvailable) as caught, sql.step(db, DO):
+            sql.fence(db, name="other", token=1)
             db.execute(DEBIT)
     assert is_blamed(shown(caught.value))
 
@@ -305,8 +305,8 @@ def test_search_does_not_queue_in_a_full_pool(
     ):
         db, waiter = (psycopg.connect(bouncer.dsn(USER)) for _ in range(2))
         blocks = {
-            "step": postgres.step(db, DO),
-            "transaction": postgres.transaction(raftcoord_client, {"east": db}),
+            "step": sql.step(db, DO),
+            "transaction": sql.transaction(raftcoord_client, {"east": db}),
         }
         with pytest.raises(errors.LockNotAvailable) as caught, blocks[function]:
             block_behind_a_waiter()

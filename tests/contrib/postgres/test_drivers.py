@@ -13,7 +13,7 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 from raftcoord.client import Client, Misused
-from raftcoord.contrib import postgres
+from raftcoord.contrib import postgres, sql
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.harness.helpers import absent_standby
@@ -150,7 +150,7 @@ def on_one_pooled_connection(server: Server, work: Callable[..., Awaitable[None]
         begin = async_sessionmaker(engine).begin
 
         async def request(uid: object) -> None:
-            async with begin() as session, postgres.async_step(session, replace(DO, uid=str(uid))):
+            async with begin() as session, sql.async_step(session, replace(DO, uid=str(uid))):
                 await session.execute(text("select 1"))
 
         try:
@@ -197,11 +197,11 @@ def test_asyncpg_behind_pgbouncer(server: Server) -> None:
     program = f"""
 import asyncio, sys, asyncpg
 from raftcoord.client import Message
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 async def main():
     db = await asyncpg.connect(host=sys.argv[1], port=6432, user={USER!r}, database="alias")
-    async with postgres.async_step(db, Message("test", 1, sys.argv[2])):
-        await postgres.async_send(db, {MAIL!r})
+    async with sql.async_step(db, Message("test", 1, sys.argv[2])):
+        await sql.async_send(db, {MAIL!r})
     await db.close()
 asyncio.run(main())
 """
@@ -216,11 +216,11 @@ def test_an_asyncpg_endpoint_closes_its_connections(
 ) -> None:
     secret, opened = raftcoord_cluster.enable_callbacks(), []
 
-    async def stock(db: Any, step: postgres.Step) -> None:
+    async def stock(db: Any, step: sql.Step) -> None:
         opened.append(db)
         await db.execute("insert into effects values (default, 0, 'stock', 'do')")
 
-    endpoint = postgres.participant(lambda: connect_asyncpg(server), secret=secret)(stock)
+    endpoint = sql.participant(lambda: connect_asyncpg(server), secret=secret)(stock)
     with listening(lambda *request: asyncio.run(endpoint.async_respond(*request))) as url:
         assert raftcoord_client.saga({"stock": url}).wait(30, until="finished") == "commit"
     assert ([db.is_closed() for db in opened], effects(server)) == ([True], {STOCK: "do"})

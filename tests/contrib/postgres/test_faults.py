@@ -14,7 +14,7 @@ import pytest
 from psycopg import IsolationLevel
 
 from raftcoord.client import Client, Message
-from raftcoord.contrib.postgres import StepResponse
+from raftcoord.contrib.sql import StepResponse
 from raftcoord.contrib.sql.clean_up import listed
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.contrib.harness.servers import Server

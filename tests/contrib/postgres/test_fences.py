@@ -13,7 +13,7 @@ from sqlalchemy import NullPool, create_engine, event
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftcoord.client import Client, GuardFailed, Misused
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 from raftcoord.testing import MemoryCluster
 from tests.contrib.harness.helpers import run_released
 from tests.contrib.harness.servers import USER, Bouncer, Server
@@ -29,7 +29,7 @@ def other(server: Server) -> Iterator[Connection]:
 
 def present(db: Connection, *grant: Any, **options: Any) -> None:
     with db.transaction():
-        postgres.fence(db, *grant, **options)
+        sql.fence(db, *grant, **options)
 
 
 def rows(server: Server) -> list[tuple[str, str, int]]:
@@ -40,7 +40,7 @@ def test_a_timeout_ends_the_wait_for_a_frozen_holder(
     server: Server, db: Connection, other: Connection
 ) -> None:
     present(db, name="stock", token=1)
-    postgres.fence(db, name="stock", token=1)
+    sql.fence(db, name="stock", token=1)
     db.execute("insert into effects default values")
     db.execute("set local idle_in_transaction_session_timeout = 10")
     present(other, name="stock", token=2)
@@ -65,7 +65,7 @@ def test_the_released_build_shares_the_rows(
 
 def test_the_token_is_durable_without_synchronous_commit(db: Connection) -> None:
     db.execute("set synchronous_commit = off")
-    postgres.fence(db, name="stock", token=1)
+    sql.fence(db, name="stock", token=1)
     assert db.execute("show synchronous_commit").fetchone() == ("on",)
 
 
@@ -79,14 +79,14 @@ def test_sqlalchemy_connections_begin_before_the_fence(server: Server) -> None:
         engine = create_async_engine(url(server, "asyncpg"), poolclass=NullPool)
         event.listen(engine.sync_engine, "begin", isolate)
         async with engine.connect() as connection:
-            await postgres.async_fence(connection, name="async", token=1)
+            await sql.async_fence(connection, name="async", token=1)
             await connection.commit()
 
     asyncio.run(main())
     engine = create_engine(url(server, "psycopg"), poolclass=NullPool)
     event.listen(engine, "begin", isolate)
     with engine.connect() as connection:
-        postgres.fence(connection, name="blocking", token=1)
+        sql.fence(connection, name="blocking", token=1)
         connection.commit()
     assert rows(server) == [("other", "async", 1), ("other", "blocking", 1)]
 
@@ -96,13 +96,13 @@ def test_clients_share_a_server_connection_of_pgbouncer(server: Server) -> None:
         db = await asyncpg.connect(host=str(bouncer.folder), port=6432, user=USER, database="alias")
         with pytest.raises(GuardFailed):
             async with db.transaction():
-                await postgres.async_fence(db, name="stock", token=1)
+                await sql.async_fence(db, name="stock", token=1)
         await db.close()
 
     with closing(Bouncer(server)) as bouncer:
         for token in (2, 3):
             with psycopg.connect(bouncer.dsn(USER), prepare_threshold=0) as db:
-                postgres.fence(db, name="stock", token=token)
+                sql.fence(db, name="stock", token=token)
             asyncio.run(stale(bouncer))
 
 

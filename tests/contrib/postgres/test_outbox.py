@@ -8,7 +8,7 @@ from psycopg import Connection
 
 from raftcoord.cli import main as cli
 from raftcoord.client import Client, Message, Unavailable
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 from raftcoord.contrib.postgres import relay
 from raftcoord.contrib.postgres.databases import NotReplicated
 from raftcoord.testing import MemoryCluster
@@ -23,7 +23,7 @@ Urls = dict[str, str]
 
 @pytest.fixture
 def urls(server: Server, raftcoord_cluster: MemoryCluster) -> Iterator[Urls]:
-    def handle(message: Message) -> postgres.StepResponse:
+    def handle(message: Message) -> sql.StepResponse:
         with server.connect() as db:
             return apply(db, message)
 
@@ -31,8 +31,8 @@ def urls(server: Server, raftcoord_cluster: MemoryCluster) -> Iterator[Urls]:
         yield {"mail": url}
 
 
-def delivered(client: Client, db: Connection) -> postgres.Part:
-    (part,) = postgres.recover(client, db)
+def delivered(client: Client, db: Connection) -> sql.Part:
+    (part,) = sql.recover(client, db)
     wait_for(lambda: client.transaction_state(part.transaction)["state"] == "finished", "delivery")
     return part
 
@@ -45,7 +45,7 @@ def test_a_row_that_is_sent_again_takes_effect_once(
     urls: Urls,
 ) -> None:
     with db.transaction():
-        postgres.send(db, urls)
+        sql.send(db, urls)
         db.execute("create table raftcoord.copy as table raftcoord.outbox")
     numbers = []
     for pause in (0, 0, 7_200):
@@ -55,7 +55,7 @@ def test_a_row_that_is_sent_again_takes_effect_once(
     assert (numbers, effects(server)) == ([1, 1, 2], {(0, "mail"): "do"})
 
 
-@pytest.mark.parametrize("add", [postgres.send, postgres.saga])
+@pytest.mark.parametrize("add", [sql.send, sql.saga])
 def test_a_message_waits_for_the_standby(
     server: Server, db: Connection, raftcoord_client: Client, urls: Urls, add
 ) -> None:
@@ -64,7 +64,7 @@ def test_a_message_waits_for_the_standby(
         add(db, urls)
         db.commit()
         with pytest.raises(NotReplicated):
-            postgres.recover(raftcoord_client, db)
+            sql.recover(raftcoord_client, db)
     assert listed_transactions(raftcoord_client) == []
 
 
@@ -73,10 +73,10 @@ def test_a_message_waits_for_the_cluster(
     db: Connection, raftcoord_cluster: MemoryCluster, raftcoord_client: Client, urls: Urls
 ) -> None:
     with db.transaction():
-        key = postgres.send(db, urls)
+        key = sql.send(db, urls)
     raftcoord_cluster.stop_leading()
     with raftcoord_cluster.client(retry_timeout=0.2) as hasty, pytest.raises(Unavailable):
-        postgres.recover(hasty, db)
+        sql.recover(hasty, db)
     raftcoord_cluster.lead_again()
     assert delivered(raftcoord_client, db).gid == key
 
@@ -94,7 +94,7 @@ def test_rejected_messages_are_reported_and_block_no_others(
     forbidden = {"mail": urls["mail"].replace("http:", "https:")}
     for number, receivers in enumerate([forbidden] * 3 + [urls]):
         with db.transaction():
-            postgres.send(db, receivers, meta={"number": number})
+            sql.send(db, receivers, meta={"number": number})
     args = ["tx", "recover", "--json", "--dsn", server.dsn, "--nodes", raftcoord_cluster.address]
     with pytest.raises(SystemExit) as ended:  # the CliRunner of click 8.1 mixes the two streams
         cli(args)
@@ -102,5 +102,5 @@ def test_rejected_messages_are_reported_and_block_no_others(
     assert [part["outcome"] for part in json.loads(output)] == ["sent", "rejected", "rejected"]
     assert (ended.value.code, errors.count("does not allow the URL")) == (1, 2)
     server.do("update raftcoord.outbox set urls = %s", json.dumps(urls))
-    assert [part.outcome for part in postgres.recover(raftcoord_client, db)] == ["sent"] * 3
+    assert [part.outcome for part in sql.recover(raftcoord_client, db)] == ["sent"] * 3
     wait_for(lambda: len(effects(server)) == 4, "delivery")

@@ -10,7 +10,7 @@ import pytest
 from psycopg import Connection
 
 from raftcoord.client import Client, Message
-from raftcoord.contrib import postgres
+from raftcoord.contrib import postgres, sql
 from raftcoord.contrib.postgres import relay
 from raftcoord.contrib.sql import clean_up, recovery
 from raftcoord.contrib.sql.identity import prefix_of
@@ -113,11 +113,11 @@ def test_every_statement_reads_one_batch(
     plans = record_plans(db)
     for mode in ("force_custom_plan", "force_generic_plan"):
         db.execute(f"set plan_cache_mode = {mode}")
-        with postgres.step(db, Message("test", 1, mode)):
-            postgres.send(db, {"mail": "https://mail.example/"})
-        with postgres.transaction(client, {"db": db}):
+        with sql.step(db, Message("test", 1, mode)):
+            sql.send(db, {"mail": "https://mail.example/"})
+        with sql.transaction(client, {"db": db}):
             pass
-        postgres.recover(client, db)
+        sql.recover(client, db)
     read = [
         (scan["Actual Loops"] * (scan["Actual Rows"] + scan.get("Rows Removed by Filter", 0)), plan)
         for plan in plans
@@ -151,7 +151,7 @@ def test_a_backlog_in_one_order_is_read_in_batches_and_then_left_alone(
     db: Connection, raftcoord_client: Client, analyze: bool
 ) -> None:
     with db.transaction():
-        postgres.saga(db, {"approval": None}, order="a")
+        sql.saga(db, {"approval": None}, order="a")
     db.execute(
         "insert into raftcoord.queue (key, name, kind, arguments)"
         f" select n, name, kind, arguments from raftcoord.queue, generate_series(1, {ROWS // 4}) n"

@@ -9,7 +9,7 @@ import pytest
 from psycopg import Connection, IsolationLevel
 
 from raftcoord.client import Client, Message, Misused
-from raftcoord.contrib import postgres
+from raftcoord.contrib import postgres, sql
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.harness.helpers import each_release_with_tables, run_released
@@ -44,21 +44,21 @@ def connect(shop: str) -> Iterator[Connect]:
 
 def send(client: Client | None, db: Connection) -> None:
     with db.transaction():
-        postgres.send(db, {"mail": "https://mail.example/"})
+        sql.send(db, {"mail": "https://mail.example/"})
 
 
 def step(client: Client | None, db: Connection) -> None:
-    with postgres.step(db, Message("test", 1, "stock")):
+    with sql.step(db, Message("test", 1, "stock")):
         pass
 
 
 def fence(client: Client | None, db: Connection) -> None:
     with db.transaction():
-        postgres.fence(db, name="stock", token=1)
+        sql.fence(db, name="stock", token=1)
 
 
 def transaction(client: Client, db: Connection) -> None:
-    with postgres.transaction(client, {"shop": db}):
+    with sql.transaction(client, {"shop": db}):
         pass
 
 
@@ -68,7 +68,7 @@ def setup(client: Client | None, db: Connection) -> None:
 
 def assert_only_applications_work(client: Client, connect: Connect) -> None:
     for db in map(connect, APPLICATIONS):
-        for use in (send, step, fence, transaction, postgres.recover, setup):
+        for use in (send, step, fence, transaction, sql.recover, setup):
             use(client, db)
     guest = connect("guest")
     for use in (send, step, fence):
@@ -79,7 +79,7 @@ def assert_only_applications_work(client: Client, connect: Connect) -> None:
 @pytest.mark.parametrize(
     ("role", "first"),
     [
-        *((USER, use) for use in (postgres.recover, transaction, send, setup)),
+        *((USER, use) for use in (sql.recover, transaction, send, setup)),
         ("owner", step),
         ("member", transaction),
         ("Web App", send),
@@ -95,7 +95,7 @@ def test_any_role_may_come_first(
 
 def test_recovery_creates_nothing(connect: Connect, raftcoord_client: Client) -> None:
     admin = connect(USER)
-    assert postgres.recover(raftcoord_client, admin) == []
+    assert sql.recover(raftcoord_client, admin) == []
     assert admin.execute("select to_regnamespace('raftcoord')").fetchone() == (None,)
 
 
@@ -122,7 +122,7 @@ def test_an_operators_choice_of_rights_is_kept(connect: Connect, raftcoord_clien
     admin = connect(USER)
     admin.execute("create schema raftcoord; grant usage, create on schema raftcoord to team")
     send(None, connect("member"))
-    postgres.recover(raftcoord_client, admin)
+    sql.recover(raftcoord_client, admin)
     with pytest.raises(Misused) as caught:
         send(None, connect("Web App"))
     admin.execute(caught.value.detail.split("`")[1])
@@ -142,7 +142,7 @@ def test_recovery_repairs_the_schema_of_the_released_recovery(
     run_released(V0_1_0B, "postgres.recover(client, db)", shop, raftcoord_cluster)
     with pytest.raises(Misused, match=r"schema raftcoord.* superuser"):
         send(None, connect("owner"))
-    postgres.recover(raftcoord_client, connect(USER))
+    sql.recover(raftcoord_client, connect(USER))
     assert_only_applications_work(raftcoord_client, connect)
 
 
@@ -199,10 +199,10 @@ def test_either_build_begins_the_sagas_that_the_other_has_queued(
     if writer == "released":
         code = "postgres.saga(db, {'approval': None}, meta={'n': 7}, order='a')"
         run_released(V0_2_0, code, shop, raftcoord_cluster)
-        postgres.recover(raftcoord_client, db, wait=0)
+        sql.recover(raftcoord_client, db, wait=0)
     else:
         with db.transaction():
-            postgres.saga(db, {"approval": None}, meta={"n": 7}, order="a")
+            sql.saga(db, {"approval": None}, meta={"n": 7}, order="a")
         run_released(V0_2_0, "postgres.recover(client, db, wait=0)", shop, raftcoord_cluster)
     ((number,),) = db.execute("select transaction from raftcoord.queue")
     assert raftcoord_client.transaction_state(number)["meta"] == {"n": 7}

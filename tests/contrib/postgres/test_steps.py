@@ -10,7 +10,7 @@ from psycopg import Connection, IsolationLevel
 from psycopg.rows import dict_row
 
 from raftcoord.client import Client, Message, Misused
-from raftcoord.contrib import postgres
+from raftcoord.contrib import postgres, sql
 from raftcoord.contrib.postgres import schema
 from raftcoord.contrib.postgres.databases import NotReplicated
 from raftcoord.testing import MemoryCluster
@@ -24,7 +24,7 @@ STOCK = 0, "stock"
 
 @pytest.mark.parametrize("fault", ["caught", "Rollback"])
 def test_a_failed_block_has_no_response(server: Server, db: Connection, fault: str) -> None:
-    with pytest.raises((psycopg.Error, Misused)), postgres.step(db, DO) as step:
+    with pytest.raises((psycopg.Error, Misused)), sql.step(db, DO) as step:
         db.execute(INSERT, (*STOCK, "failed"))
         if fault == "Rollback":
             raise psycopg.Rollback
@@ -51,11 +51,11 @@ def test_no_response_before_the_commit_is_durable(server: Server, db: Connection
 def test_a_database_with_only_the_branch_tables(server: Server, raftcoord_client: Client) -> None:
     server.do(schema.BRANCHES)
     with server.connect(user="app") as app:
-        assert postgres.recover(raftcoord_client, app) == []
+        assert sql.recover(raftcoord_client, app) == []
         with pytest.raises(Misused, match="SETUP") as caught:
             apply(app, DO)
         server.do(postgres.SETUP)
-        assert postgres.recover(raftcoord_client, app) == []
+        assert sql.recover(raftcoord_client, app) == []
         server.do(caught.value.detail.split("`")[1])
         assert apply(app, DO).status == 200
 
@@ -77,7 +77,7 @@ def test_cleanup_keeps_rows_that_may_be_requested(
         apply(db, Message(owner, 0, name))
     server.do("update raftcoord.steps set at = at - interval '36 days'")
     apply(db, Message(cluster, 0, "recent"))
-    postgres.recover(client, db)
+    sql.recover(client, db)
     kept = {name for (name,) in server.do("select participant from raftcoord.steps")}
     assert kept == {"open", "committed", "undoing", "recent", "foreign"}
 
@@ -86,9 +86,9 @@ def test_asynchronous_connections(server: Server) -> None:
     async def request(name: str) -> int:
         async with await psycopg.AsyncConnection.connect(server.dsn, row_factory=dict_row) as db:
             await db.set_isolation_level(IsolationLevel.SERIALIZABLE)
-            async with postgres.async_step(db, replace(DO, participant=name)) as step:
+            async with sql.async_step(db, replace(DO, participant=name)) as step:
                 if step.do:
-                    await postgres.async_send(db, {name: "https://mail.example/"})
+                    await sql.async_send(db, {name: "https://mail.example/"})
                     if name == "b":
                         step.refuse()
         return step.response.aiohttp().status

@@ -8,7 +8,7 @@ import pytest
 from psycopg import Connection
 
 from raftcoord.client import Client, Malformed, Message, Saga
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 from raftcoord.contrib.sql.identity import prefix_of
 from raftcoord.errors import Forbidden
 from raftcoord.testing import MemoryCluster
@@ -58,8 +58,8 @@ def test_a_participant_accepts_only_listed_identities(
 ) -> None:
     secret, callers = raftcoord_cluster.enable_callbacks(), []
 
-    @postgres.participant(server.connect, secret=secret, identities=["a"])
-    def payment(db: Connection, step: postgres.Step) -> None:
+    @sql.participant(server.connect, secret=secret, identities=["a"])
+    def payment(db: Connection, step: sql.Step) -> None:
         if step.do:
             callers.append(step.message.identity)
 
@@ -74,19 +74,19 @@ def test_the_outbox_names_a_prefix(
     teams: Teams, raftcoord_cluster: MemoryCluster, db: Connection
 ) -> None:
     raftcoord_cluster.enable_callbacks()
-    with listening(lambda *_: postgres.StepResponse(200, b"null")) as url:
+    with listening(lambda *_: sql.StepResponse(200, b"null")) as url:
         with db.transaction():
             with pytest.raises(Malformed, match="prefix"):
-                postgres.send(db, {"mail": url}, prefix="a" * 250)
-            keys = [add(db, {"mail": url}, prefix="a/") for add in (postgres.send, postgres.saga)]
-            foreign = postgres.send(db, {"mail": url})
-        found = {part.gid: part.outcome for part in postgres.recover(teams[0], db, prefix="a/")}
+                sql.send(db, {"mail": url}, prefix="a" * 250)
+            keys = [add(db, {"mail": url}, prefix="a/") for add in (sql.send, sql.saga)]
+            foreign = sql.send(db, {"mail": url})
+        found = {part.gid: part.outcome for part in sql.recover(teams[0], db, prefix="a/")}
     assert found == {**dict.fromkeys(keys, "sent"), foreign: "rejected"}
 
 
 def test_a_step_skips_the_repeat_of_a_message_with_a_prefix(db: Connection, server: Server) -> None:
     with db.transaction():
-        key = postgres.send(db, {"mail": "http://127.0.0.1/"}, prefix="a/")
+        key = sql.send(db, {"mail": "http://127.0.0.1/"}, prefix="a/")
     for number in (1, 2):
         apply(db, Message("c", number, "mail", "commit", key=key, uid=f"{number}-0"))
     assert effects(server) == {(0, "mail"): "do"}
@@ -96,8 +96,8 @@ def test_an_order_waits_for_a_saga_that_recovery_may_not_read(teams: Teams, db: 
     a, b = teams
     with db.transaction():
         for prefix in ("b/", "a/"):
-            postgres.saga(db, {"pay": None}, order="42", prefix=prefix)
-    (first,) = postgres.recover(b, db, wait=0)
+            sql.saga(db, {"pay": None}, order="42", prefix=prefix)
+    (first,) = sql.recover(b, db, wait=0)
     assert outcomes(a, db) == outcomes(a, db) == ["rejected"]
     assert outcomes(b, db) == []
     assert b.transaction_state(first.transaction)["state"] == "open"
@@ -114,7 +114,7 @@ def test_old_steps_of_another_teams_transaction_are_kept(
     for saga in (pending, foreign, ended):
         apply(db, Message(cluster, saga.id, "pay", ask="in_order"))
     server.do("update raftcoord.steps set at = now() - interval '40 days'")
-    postgres.recover(a, db, prefix="a/")
+    sql.recover(a, db, prefix="a/")
     left = server.do("select transaction from raftcoord.steps order by 1")
     assert left == [(pending.id,), (foreign.id,)]
 
@@ -124,19 +124,19 @@ def test_recovery_leaves_another_teams_parts_and_markers(teams: Teams, preparing
     preparing.do("drop schema if exists raftcoord cascade")
     with preparing.connect() as db:
         with pytest.raises(Forbidden, match="starts with 'a/'"):
-            postgres.transaction(a, {"db": db}).__enter__()
-        with postgres.transaction(a, {"db": db}, prefix="a/"):
+            sql.transaction(a, {"db": db}).__enter__()
+        with sql.transaction(a, {"db": db}, prefix="a/"):
             pass
         with dying_before_the_acknowledgement():
-            with postgres.transaction(b, {"db": db}, prefix="b/") as unacknowledged:
+            with sql.transaction(b, {"db": db}, prefix="b/") as unacknowledged:
                 pass
         with dying_after_the_decision():
-            with preparing.connect() as dying, postgres.transaction(b, {"db": dying}, prefix="b/"):
+            with preparing.connect() as dying, sql.transaction(b, {"db": dying}, prefix="b/"):
                 pass
         preparing.do("update raftcoord.branches set at = now() - interval '4 days'")
-        assert [part.outcome for part in postgres.recover(a, db, prefix="a/")] == ["forbidden"]
+        assert [part.outcome for part in sql.recover(a, db, prefix="a/")] == ["forbidden"]
         marker = f"{prefix_of(a)}{unacknowledged.id}:db"
         query = "select gid from raftcoord.branches where not starts_with(gid, 'server:')"
         assert preparing.do(query) == [(marker,)]
-        assert [part.outcome for part in postgres.recover(b, db, prefix="b/")] == ["committed"]
+        assert [part.outcome for part in sql.recover(b, db, prefix="b/")] == ["committed"]
     assert b.transaction_state(unacknowledged.id)["state"] == "finished"

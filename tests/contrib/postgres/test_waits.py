@@ -48,7 +48,7 @@ from raftcoord.cli import main as cli
 from raftcoord.cli.databases import postgres as cli_postgres
 from raftcoord.cli.databases import recover as command
 from raftcoord.client import Client, Message
-from raftcoord.contrib import postgres
+from raftcoord.contrib import postgres, sql
 from raftcoord.contrib.postgres import preparing
 from raftcoord.errors import OutcomeUnknown, TransactionDecided
 from raftcoord.testing import MemoryCluster
@@ -123,7 +123,7 @@ def test_random_opposite_transfers_all_end(
             while time.monotonic() < end:
                 source, target = random.sample(list(own), 2)
                 try:
-                    with postgres.transaction(raftcoord_client, own, timeout=1):
+                    with sql.transaction(raftcoord_client, own, timeout=1):
                         add(own[source], -1, random.randint(1, ACCOUNTS))
                         add(own[target], 1, random.randint(1, ACCOUNTS))
                     outcomes[target] += 1
@@ -150,7 +150,7 @@ def test_a_transaction_ends_at_its_timeout(
 ) -> None:
     locks = "update accounts set balance = 0; insert into accounts values (9, 0)"
     with holding(host, locks, dbname="west"), pytest.raises(TransactionDecided) as caught:
-        with postgres.transaction(raftcoord_client, banks, timeout=SHORT) as begun:
+        with sql.transaction(raftcoord_client, banks, timeout=SHORT) as begun:
             add(banks["east"], 1)
             banks["west"].execute(statement)
     assert (caught.value.fields["id"], caught.value.fields["reason"]) == (begun.id, "timeout")
@@ -162,7 +162,7 @@ def test_a_lower_timeout_of_the_user_is_kept(banks: Banks, raftcoord_client: Cli
     banks["east"].execute("set statement_timeout = '1min'; set lock_timeout = '1001ms'")
     banks["west"].execute("set statement_timeout = '300ms'")
     with pytest.raises(errors.QueryCanceled):
-        with postgres.transaction(raftcoord_client, banks, timeout=100):
+        with sql.transaction(raftcoord_client, banks, timeout=100):
             assert banks["east"].execute(SETTINGS).fetchone() == ("1min", "1001ms")
             banks["west"].execute("select pg_sleep(9)")
 
@@ -174,7 +174,7 @@ def test_a_branch_in_an_orm_ends_at_the_timeout(host: Server, raftcoord_client: 
     with holding(host, "lock accounts", dbname="east"), Session(engine) as session:
         begun = raftcoord_client.tcc({"east": None}, timeout=SHORT)
         with pytest.raises(TransactionDecided) as caught:
-            with postgres.branch(raftcoord_client, begun.id, "east", session):
+            with sql.branch(raftcoord_client, begun.id, "east", session):
                 session.execute(text("select from accounts"))
     assert (caught.value.fields["reason"], begun.wait(0)) == ("timeout", "abort")
 
@@ -184,10 +184,10 @@ def test_a_branch_stops_waiting_for_a_silent_participant(
 ) -> None:
     begun = raftcoord_client.tcc({"east": None, "silent": None})
     with pytest.raises(OutcomeUnknown):
-        with postgres.branch(raftcoord_client, begun.id, "east", banks["east"], wait=0.01):
+        with sql.branch(raftcoord_client, begun.id, "east", banks["east"], wait=0.01):
             add(banks["east"], 1)
     begun.rollback()
-    (part,) = postgres.recover(raftcoord_client, banks["east"])
+    (part,) = sql.recover(raftcoord_client, banks["east"])
     assert part.outcome == "rolled back"
 
 
@@ -195,7 +195,7 @@ def test_recovery_frees_the_prepared_rows_of_a_client_whose_other_database_is_fr
     host: Server, banks: Banks, raftcoord_cluster: MemoryCluster, raftcoord_client: Client
 ) -> None:
     def transfer() -> None:
-        with postgres.transaction(raftcoord_client, banks, timeout=10, ttl=60):
+        with sql.transaction(raftcoord_client, banks, timeout=10, ttl=60):
             add(banks["east"], 1)
             os.kill(backend, signal.SIGSTOP)
 
@@ -205,7 +205,7 @@ def test_recovery_frees_the_prepared_rows_of_a_client_whose_other_database_is_fr
         try:
             wait_for(host.prepared, "the first part is prepared")
             raftcoord_cluster.advance(11)
-            postgres.recover(raftcoord_client, other["east"])
+            sql.recover(raftcoord_client, other["east"])
             assert sum(map(unlocked_balance, other.values())) == 0
         finally:
             os.kill(backend, signal.SIGCONT)
@@ -234,7 +234,7 @@ def test_requests_stop_waiting_for_a_hanging_step(server: Server, db: psycopg.Co
     server.do(postgres.SETUP)
     with (
         server.connect(options=HOLD_LIMIT) as first,
-        postgres.step(first, replace(DO, expires_in=60)),
+        sql.step(first, replace(DO, expires_in=60)),
     ):
         with pytest.raises((errors.QueryCanceled, errors.LockNotAvailable)):
             apply(db, DO)
@@ -247,10 +247,10 @@ def test_requests_stop_waiting_for_a_hanging_step(server: Server, db: psycopg.Co
 def test_a_sender_waits_for_its_order_until_the_lock_timeout(server: Server) -> None:
     server.do(postgres.SETUP)
     with holding(server, "select") as first:
-        postgres.send(first, MAIL, order="42")
+        sql.send(first, MAIL, order="42")
         with pytest.raises(errors.LockNotAvailable):
             with server.connect(options="-c lock_timeout=10") as second:
-                postgres.send(second, MAIL, order="42")
+                sql.send(second, MAIL, order="42")
 
 
 @pytest.mark.parametrize("table", ["database", "outbox"])
@@ -264,18 +264,18 @@ def test_recovery_stops_waiting_for_a_table(
     monkeypatch.setattr(preparing, "LOCK_TIMEOUT", SHORT)
     with holding(host, f"lock raftcoord.{table}", dbname="east"):
         with pytest.raises(errors.LockNotAvailable):
-            postgres.recover(raftcoord_client, banks["east"])
-    assert postgres.recover(raftcoord_client, banks["east"]) == []
+            sql.recover(raftcoord_client, banks["east"])
+    assert sql.recover(raftcoord_client, banks["east"]) == []
 
 
 def test_recovery_skips_locked_messages(
     server: Server, db: psycopg.Connection, raftcoord_client: Client
 ) -> None:
-    postgres.send(db, MAIL)
-    postgres.send(db, MAIL, order="42")
+    sql.send(db, MAIL)
+    sql.send(db, MAIL, order="42")
     db.commit()
     with holding(server, "select from raftcoord.outbox, raftcoord.queue for update"):
-        assert postgres.recover(raftcoord_client, db) == []
+        assert sql.recover(raftcoord_client, db) == []
 
 
 def test_the_recovery_service_gives_up_a_silent_connection(

@@ -22,7 +22,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
 from raftcoord.client import Client
-from raftcoord.contrib import postgres
+from raftcoord.contrib import sql
 from raftcoord.server.saga_callbacks.messages import sign
 
 FOLDER, ADDRESS = sys.argv[1:]
@@ -40,7 +40,7 @@ django.setup()
 hooks: list[str] = []
 
 
-def refuse_if_asked(step: postgres.Step) -> None:
+def refuse_if_asked(step: sql.Step) -> None:
     if step.message.meta["refuses"]:
         step.refuse("sold out")
 
@@ -50,8 +50,8 @@ def add_with_django(name: str) -> None:
     transaction.on_commit(lambda: hooks.append(name))
 
 
-@postgres.participant(connection, secret=SECRET)
-def with_django(db: Any, step: postgres.Step) -> None:
+@sql.participant(connection, secret=SECRET)
+def with_django(db: Any, step: sql.Step) -> None:
     if step.do:
         add_with_django(step.message.participant)
         refuse_if_asked(step)
@@ -59,15 +59,15 @@ def with_django(db: Any, step: postgres.Step) -> None:
         transaction.on_commit(lambda: hooks.append("duplicate"))
 
 
-@postgres.participant(sessionmaker(create_engine(URL)).begin, secret=SECRET)
-def with_session(session: Any, step: postgres.Step) -> None:
+@sql.participant(sessionmaker(create_engine(URL)).begin, secret=SECRET)
+def with_session(session: Any, step: sql.Step) -> None:
     if step.do:
         session.execute(text(INSERT.format(step.message.participant)))
         refuse_if_asked(step)
 
 
-@postgres.participant(async_sessionmaker(create_async_engine(URL)).begin, secret=SECRET)
-async def with_async_session(session: Any, step: postgres.Step) -> None:
+@sql.participant(async_sessionmaker(create_async_engine(URL)).begin, secret=SECRET)
+async def with_async_session(session: Any, step: sql.Step) -> None:
     if step.do:
         await session.execute(text(INSERT.format(step.message.participant)))
         refuse_if_asked(step)
@@ -100,14 +100,14 @@ for at in "/a", "/b":
 with Client(ADDRESS) as client:
     for name, autocommit in ("automatic", True), ("manual", False):
         transaction.set_autocommit(autocommit)
-        with suppress(KeyError), postgres.transaction(client, {"shop": connection}):
+        with suppress(KeyError), sql.transaction(client, {"shop": connection}):
             add_with_django("aborted")
             raise KeyError
         with suppress(transaction.TransactionManagementError):
-            with postgres.transaction(client, {"shop": connection}):
+            with sql.transaction(client, {"shop": connection}):
                 add_with_django("marked for rollback")
                 transaction.set_rollback(True)
-        with postgres.transaction(client, {"shop": connection}), transaction.atomic():
+        with sql.transaction(client, {"shop": connection}), transaction.atomic():
             add_with_django(name)
         transaction.set_autocommit(True)
 

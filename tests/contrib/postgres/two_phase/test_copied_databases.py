@@ -16,7 +16,7 @@ from click.testing import CliRunner
 from raftcoord.cli import main as cli
 from raftcoord.client import Client, Message
 from raftcoord.client.sagas.messages import KEY_MARK
-from raftcoord.contrib import postgres
+from raftcoord.contrib import postgres, sql
 from raftcoord.errors import GuardFailed
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
@@ -114,7 +114,7 @@ class World:
                 f"shard-{at}": stack.enter_context(each.connect())
                 for at, each in enumerate(databases)
             }
-            with postgres.transaction(self.client, shards):
+            with sql.transaction(self.client, shards):
                 for connection in shards.values():
                     connection.execute("insert into orders values (1)")
 
@@ -155,16 +155,16 @@ def world(
 def use_every_table(world: World, db: Connection, token: int) -> bool:
     """Write to each table, and return whether the step had work to do."""
     client = world.client
-    with postgres.transaction(client, {"shop": db}):
+    with sql.transaction(client, {"shop": db}):
         db.execute("insert into orders values (1)")
     with client.transaction(["shop"], decide="auto") as begun:
-        with postgres.branch(client, begun.id, "shop", db):
+        with sql.branch(client, begun.id, "shop", db):
             db.execute("insert into orders values (1)")
     with db.transaction():
-        postgres.fence(db, name="orders", token=token)
-        postgres.send(db, {"mail": f"http://{world.cluster.address}/"})
-        postgres.saga(db, {"approval": None})
-    with postgres.step(db, Message("test", 1, "stock")) as step:
+        sql.fence(db, name="orders", token=token)
+        sql.send(db, {"mail": f"http://{world.cluster.address}/"})
+        sql.saga(db, {"approval": None})
+    with sql.step(db, Message("test", 1, "stock")) as step:
         return step.do
 
 
@@ -189,7 +189,7 @@ def test_a_full_copy_continues_with_the_rows_of_each_table(used: World, copy: Co
     assert count_sent(used.client) == 2, "the inherited rows have the keys of the source's"
     with shard.connect() as db:
         with pytest.raises(GuardFailed), db.transaction():
-            postgres.fence(db, name="orders", token=6)
+            sql.fence(db, name="orders", token=6)
         assert not use_every_table(used, db, token=7)
     assert (used.recover(shard), shard.count()) == (["sent"] * 2, 5)
 
@@ -218,15 +218,15 @@ def test_open_connections_continue_after_a_truncate(used: World, role: str) -> N
     source.do(f"grant all on {tables} to app")
     with source.connect(user=role) as db, source.connect(user=role) as recovering:
         use_every_table(used, db, token=7)
-        postgres.recover(client, recovering)
+        sql.recover(client, recovering)
         source.do(TRUNCATE_ALL)
         assert use_every_table(used, db, token=1)
         with dying_after_the_decision():
             for _ in range(2):
-                with postgres.transaction(client, {"shop": db}):
+                with sql.transaction(client, {"shop": db}):
                     db.execute("insert into orders values (1)")
         source.lose_part()
-        outcomes = [part.outcome for part in postgres.recover(client, recovering)]
+        outcomes = [part.outcome for part in sql.recover(client, recovering)]
     assert (outcomes, source.count()) == (["committed", "damaged", "sent", "sent"], 3)
     assert used.recover(source) == ["damaged"]
 
@@ -234,10 +234,10 @@ def test_open_connections_continue_after_a_truncate(used: World, role: str) -> N
 def test_a_truncate_does_not_turn_a_committed_part_into_a_damaged_one(world: World) -> None:
     with world.source.connect() as db:
         with dying_before_the_acknowledgement():
-            with postgres.transaction(world.client, {"shop": db}):
+            with sql.transaction(world.client, {"shop": db}):
                 pass
         world.source.do(TRUNCATE_ALL)
-        assert postgres.recover(world.client, db) == []
+        assert sql.recover(world.client, db) == []
 
 
 @pytest.mark.parametrize("copy", [*FULL_COPIES, World.schema_dump])

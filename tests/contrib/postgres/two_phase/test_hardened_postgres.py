@@ -14,7 +14,7 @@ import psycopg
 import pytest
 
 from raftcoord.client import Client, Message
-from raftcoord.contrib import postgres
+from raftcoord.contrib import postgres, sql
 from raftcoord.errors import GuardFailed
 from raftcoord.testing import MemoryCluster
 from tests.contrib.harness.helpers import run_released
@@ -73,7 +73,7 @@ def disable_md5(db: Connection) -> None:
 
 
 def order(client: Client, db: Connection) -> None:
-    with postgres.transaction(client, {"shop": db}):
+    with sql.transaction(client, {"shop": db}):
         db.execute("insert into orders values (1)")
 
 
@@ -84,7 +84,7 @@ def abandon(client: Client, db: Connection) -> None:
 
 
 def outcomes(client: Client, db: Connection) -> list[str]:
-    return [part.outcome for part in postgres.recover(client, db)]
+    return [part.outcome for part in sql.recover(client, db)]
 
 
 def md5_in_fips_mode(real: Any, data: bytes = b"", *, usedforsecurity: bool = True) -> Any:
@@ -195,7 +195,7 @@ def test_two_phase_commit_works_without_plpgsql(
     db, client = without_plpgsql, raftcoord_client
     order(client, db)
     with client.transaction(["shop"], decide="auto") as begun:
-        with postgres.branch(client, begun.id, "shop", db):
+        with sql.branch(client, begun.id, "shop", db):
             db.execute("insert into orders values (1)")
     assert value(db, "select count(*) from orders") == 2
     assert len(db.execute(ARRIVALS).fetchall()) == 1
@@ -206,16 +206,16 @@ def test_steps_fences_the_outbox_and_recovery_work_without_plpgsql(
 ) -> None:
     db, client = without_plpgsql, raftcoord_client
     raftcoord_cluster.enable_callbacks()
-    with postgres.step(db, Message("test", 1, "stock")) as step:
+    with sql.step(db, Message("test", 1, "stock")) as step:
         assert step.do
     with db.transaction():
-        postgres.fence(db, name="orders", token=2)
-        postgres.send(db, {"mail": f"http://{raftcoord_cluster.address}/"})
-        postgres.saga(db, {"approval": None})
+        sql.fence(db, name="orders", token=2)
+        sql.send(db, {"mail": f"http://{raftcoord_cluster.address}/"})
+        sql.saga(db, {"approval": None})
     with db.transaction():
         db.execute("insert into orders values (1)")
         with pytest.raises(GuardFailed):
-            postgres.fence(db, name="orders", token=1)
+            sql.fence(db, name="orders", token=1)
     assert value(db, "select count(*) from orders") == 0, "the stale fence aborts the transaction"
     abandon(client, db)
     assert outcomes(client, db) == ["committed", "sent", "sent"]

@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from raftcoord.client import Client, Message
-from raftcoord.contrib import postgres, stalls
+from raftcoord.contrib import postgres, sql, stalls
 from raftcoord.contrib.postgres.branches import Branch
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
@@ -77,18 +77,18 @@ class Shop:
 
     def transaction(self, route: str) -> list[str]:
         with closing(self.connect(route)) as db:
-            with postgres.transaction(self.client, {"stock": db}) as done:
+            with sql.transaction(self.client, {"stock": db}) as done:
                 db.execute(SELL)
         return done.left
 
     def branch(self, route: str) -> None:
         with self.client.transaction(["stock"], decide="auto") as begun, self.connect(route) as db:
-            with postgres.branch(self.client, begun.id, "stock", db):
+            with sql.branch(self.client, begun.id, "stock", db):
                 db.execute(SELL)
 
     def recover(self, route: str) -> list[str]:
         with self.connect(route) as db:
-            return [part.outcome for part in postgres.recover(self.client, db)]
+            return [part.outcome for part in sql.recover(self.client, db)]
 
     def assert_all_have_sold(self, parts: int = 1) -> None:
         for writer in self._writers:
@@ -204,17 +204,17 @@ def test_steps_fences_and_the_outbox_share_a_full_pool_in_transaction_mode(
     raftcoord_cluster.enable_callbacks()
     urls, clients, rounds = {"mail": f"http://{raftcoord_cluster.address}/"}, 3 * POOL_SIZE, 3
 
-    def work(client: int) -> list[postgres.Part]:
+    def work(client: int) -> list[sql.Part]:
         found = []
         # With this threshold, psycopg would prepare each statement on one server connection.
         with psycopg.connect(shop.bouncer.dsn(USER), prepare_threshold=0) as db:
             for number in range(rounds):
-                with postgres.step(db, Message("test", number, str(client))):
-                    postgres.fence(db, name="parts", token=1)
+                with sql.step(db, Message("test", number, str(client))):
+                    sql.fence(db, name="parts", token=1)
                     db.execute(SELL, prepare=False)
-                    postgres.send(db, urls)
-                    postgres.saga(db, {"approval": None}, order=f"{client}/{number}")
-                found += postgres.recover(shop.client, db, wait=0)
+                    sql.send(db, urls)
+                    sql.saga(db, {"approval": None}, order=f"{client}/{number}")
+                found += sql.recover(shop.client, db, wait=0)
         return found
 
     found = [part for each in shop.threads.map(work, range(clients)) for part in each]

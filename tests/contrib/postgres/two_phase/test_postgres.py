@@ -15,8 +15,8 @@ from psycopg.rows import dict_row
 
 from raftcoord.cli import main as cli
 from raftcoord.client import Client, Misused
-from raftcoord.contrib.postgres import recover, transaction
 from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg
+from raftcoord.contrib.sql import recover, transaction
 from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.identity import gid_of, prefix_of
 from raftcoord.errors import (

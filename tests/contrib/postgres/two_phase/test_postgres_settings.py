@@ -11,8 +11,8 @@ from psycopg.adapt import Loader
 from sqlalchemy.orm import Session
 
 from raftcoord.client import Client, Misused
-from raftcoord.contrib.postgres import branch, recover, transaction
 from raftcoord.contrib.postgres.databases import NotReplicated
+from raftcoord.contrib.sql import branch, recover, transaction
 from raftcoord.contrib.sql.identity import gid_of, prefix_of
 from raftcoord.errors import Malformed
 from tests.contrib.harness.helpers import absent_standby
