@@ -38,7 +38,9 @@ def section(page: str, name: str) -> str:
     return (FOLDER / page).read_text().split(f" `{name}`\n\n")[1].split("\n##")[0]
 
 
-@pytest.mark.parametrize("module", ["client", "simple", "testing", "hashring", "contrib.postgres"])
+@pytest.mark.parametrize(
+    "module", ["client", "simple", "testing", "hashring", "contrib.sql", "contrib.postgres"]
+)
 def test_every_exported_name_is_in_the_reference(module: str) -> None:
     """Objects are compared, so an alias counts, and another class of the same name does not."""
     names = import_module(f"raftcoord.{module}").__all__
@@ -51,7 +53,7 @@ def test_every_exported_name_is_in_the_reference(module: str) -> None:
         for name, source in entries()
         if name in names
     ]
-    paths = [f"raftcoord.{module}.{name}" for name in names]
+    paths = [f"raftcoord.{module}:{name}" for name in names]
     assert [path for path in paths if resolve_name(path) not in described] == []
 
 
@@ -76,8 +78,7 @@ def test_every_public_method_of_the_clients_is_in_the_reference() -> None:
         if inspect.isfunction(function := getattr(member, "fget", member))
         if not name.startswith("_") and function.__module__.startswith("raftcoord")
     }
-    internal = {"Transaction.deal", "AsyncTransaction.deal"}
-    assert methods - set(re.findall(r"^#### `(.*)`", pages, re.M)) <= internal
+    assert methods - set(re.findall(r"^#### `(.*)`", pages, re.M)) == set()
 
 
 def test_signatures_show_what_the_caller_passes_and_gets() -> None:
