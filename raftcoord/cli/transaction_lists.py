@@ -5,10 +5,15 @@ from typing import Any, Final
 from raftcoord.cli.common import pages, warn
 from raftcoord.cli.prefixes import narrow
 from raftcoord.client import Client
+from raftcoord.client.extensions import each_response
 from raftcoord.errors import Malformed, StateError
 
 _NEW_PARAMETERS: Final = ("problems", "problem", "saga")
 _OLD_NODE: Final = "a node of 0.7.0 or older"
+_INCOMPLETE: Final = (
+    "this list may miss overdue or unattended runs, because the node does not know when some runs"
+    " last advanced: ask another node, or repeat the command after health.max_step_age"
+)
 
 
 def marked_entries(client: Client, prefix: str, **filters: str | None) -> list[Any]:
@@ -20,11 +25,14 @@ def marked_entries(client: Client, prefix: str, **filters: str | None) -> list[A
     prefixes = narrow(client, "transactions", prefix)
 
     def fetch(**query: str | None) -> list[Any]:
-        return [
-            entry
+        responses = [
+            response
             for one in prefixes
-            for entry in pages(client, "transactions", prefix=one, **query)
+            for response in each_response(client, "transactions", prefix=one, **query)
         ]
+        if any(response.get("incomplete") for response in responses):
+            warn(_INCOMPLETE)
+        return [entry for response in responses for entry in response["transactions"]]
 
     try:
         return fetch(problems="true", **filters)

@@ -10,6 +10,7 @@ Writes go through `Machine.apply`; reads through its components, such as `Machin
 - `events`: notifications for waiters and watchers.
 - `budget`, `levels`, `backups`: the memory budget, the feature level and the last backup's time.
 - `founding`, `successor`: the initial state of a new cluster, and of one restored from a backup.
+- `run_notes`: the ages of sagas' runs, which snapshots carry beside the state.
 - `lineage`: whether one state continues another.
 """
 

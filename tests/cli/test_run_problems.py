@@ -4,8 +4,7 @@ from typing import Any
 
 import pytest
 
-from raftcoord.cli import transaction_lists
-from raftcoord.client import Client
+from raftcoord.client import Client, extensions
 from raftcoord.errors import Malformed
 from raftcoord.machine.transactions import listing
 from raftcoord.server.operations.health import sagas
@@ -13,7 +12,7 @@ from raftcoord.server.routes.transactions import problems
 from tests.cli.fixtures import admin, cli, client, credential_of
 from tests.cli.helpers import Cli, lines
 from tests.server.operations.saga_runs import Run
-from tests.server.operations.sick_runs import TOO_LONG, begin_runs, sick_runs
+from tests.server.operations.sick_runs import TOO_LONG, begin_runs, load_snapshot, sick_runs
 from tests.server.operations.stuck_sagas import begin_working_saga, stuck_sagas
 
 __all__ = ["admin", "cli", "client"]
@@ -52,6 +51,19 @@ def test_filters_combine_across_pages(
     runs["hung-1"].send("rollback")
     assert listed(cli, "--problem", "any", "--state", "undoing") == ["hung-1"]
     assert "the name alone" in cli.run("tx", "ls", "--saga", "steps/order/", code=64)
+
+
+def test_list_says_once_that_it_may_miss_runs(
+    cli: Cli, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listing, "MAX_SCANNED", 1)
+    sick_runs(cli.here, client)
+    load_snapshot(cli.here, has_notes=True)
+    assert "may miss" not in cli.run("tx", "ls", "--problem", "any")
+    load_snapshot(cli.here, has_notes=False)
+    for words in [], ["--problem", "any"], ["--problem", "unattended"]:
+        assert cli.run("tx", "ls", *words).count("may miss") == 1
+    assert "may miss" not in cli.run("tx", "ls", "--problem", "failing")
 
 
 def test_run_behind_a_backlog_is_not_marked(cli: Cli, client: Client) -> None:
@@ -148,14 +160,14 @@ def test_retry_works_within_a_narrow_rule_or_names_the_missing_one(
 def test_old_node_gives_an_unmarked_list_but_never_an_unfiltered_one(
     cli: Cli, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pages = transaction_lists.pages
+    request = extensions.request
 
-    def without_problems(client: Client, name: str, **query: Any) -> Any:
-        if "problems" in query:
+    def without_problems(client: Client, method: str, target: str) -> Any:
+        if "problems=" in target:
             raise Malformed("unknown", field="problems", allowed="state, key, prefix, limit")
-        return pages(client, name, **query)
+        return request(client, method, target)
 
-    monkeypatch.setattr(transaction_lists, "pages", without_problems)
+    monkeypatch.setattr(extensions, "request", without_problems)
     Run(client, "1")
     output = cli.run("tx", "ls")
     assert "steps/order/1" in output

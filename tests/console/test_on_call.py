@@ -15,7 +15,13 @@ from tests.cli.fixtures import credential_of
 from tests.console.helpers import HOSTILE, Caller, Open, check_layout, sign_in, visit
 from tests.console.teams_helpers import create_team
 from tests.server.operations.saga_runs import Run
-from tests.server.operations.sick_runs import TOO_LONG, FakeWorker, begin_runs, sick_runs
+from tests.server.operations.sick_runs import (
+    TOO_LONG,
+    FakeWorker,
+    begin_runs,
+    load_snapshot,
+    sick_runs,
+)
 
 SHOWN = HOSTILE.replace("\u202e", "\\u202e")
 CHINESE = {
@@ -33,6 +39,9 @@ CHINESE = {
     "overdue": "超时",
     "a or its undo": "a 或其撤销操作",
     "Key or partition": "键或分区",
+    "Sagas may have stalled": "可能有 Saga 已停滞",
+    "may have stalled unnoticed": "可能已停滞而未被发现",
+    "This list may miss": "此列表可能遗漏",
     "Find an owner": "查找负责的成员",
 }
 both_languages = pytest.mark.parametrize("locale", ["en-US", "zh-CN"])
@@ -92,6 +101,21 @@ def test_sick_runs_among_10000_are_found_and_retried(
     check_layout(page)
     page.goto(f"http://{cluster.address}/#/transactions/{runs['hung-2'].id}")
     expect(page.locator(".summary")).to_contain_text(overdue)
+
+
+@both_languages
+def test_node_that_does_not_know_the_ages_of_runs_says_so(
+    window: Open, cluster: MemoryCluster, client: Client, locale: str
+) -> None:
+    Run(client, "1")
+    cluster.advance(TOO_LONG)
+    load_snapshot(cluster, has_notes=False)
+    page = visit(window(locale=locale), cluster)
+    expect(page.locator("#health")).to_have_text(text(locale, "Sagas may have stalled"))
+    expect(page.locator("main")).to_contain_text(text(locale, "may have stalled unnoticed"))
+    page.goto(f"http://{cluster.address}/#/transactions?problem=any")
+    expect(page.locator("main .note.warn")).to_contain_text(text(locale, "This list may miss"))
+    check_layout(page)
 
 
 def test_retry_continues_after_a_rejected_request(

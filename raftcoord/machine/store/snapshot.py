@@ -8,13 +8,14 @@ length and CRC-32 of its body (4 bytes each, big-endian), followed by the body i
     rows    [table, [[key, record], …]]      tables in a fixed order, rows in the table's order
     armed   ["deadlines", [[kind, id, deadline, sequence], …]]
     feed    ["feed", [[revision, event], …]]
+    notes   [section, [[key, value], …]]     rows that are no part of the replicated state
     last    ["end", total number of rows, deadlines and events]
 
-The same state gives the same bytes.
+The same state and notes give the same bytes.
 """
 
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
 from zlib import crc32
@@ -72,8 +73,9 @@ def pack(
     tables: Sequence[Table[Any, Any]],
     armed: dict[Key, Entry],
     feed: Feed,
+    notes: Mapping[str, Iterable[tuple[Any, Any]]],
 ) -> Iterator[bytes]:
-    """Yield the state in chunks of at most 64 KiB."""
+    """Yield the state, and the rows of each section of `notes`, in chunks of at most 64 KiB."""
     buffer = bytearray()
     bodies = _bodies(
         clock=clock,
@@ -83,6 +85,7 @@ def pack(
         tables=tables,
         armed=armed,
         feed=feed,
+        notes=notes,
     )
     for body in bodies:
         buffer += _frame(body)
@@ -97,7 +100,7 @@ def _frame(body: bytes) -> bytes:
 
 
 def without(names: Container[str], chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield a snapshot without the rows of some tables, or of the feed.
+    """Yield a snapshot without the rows of some tables, of the feed, or of sections of notes.
 
     Omitted rows yield empty chunks, so that the caller can pause. Raises DataDamaged.
     """
@@ -125,6 +128,7 @@ def _bodies(
     tables: Sequence[Table[Any, Any]],
     armed: dict[Key, Entry],
     feed: Feed,
+    notes: Mapping[str, Iterable[tuple[Any, Any]]],
 ) -> Iterator[bytes]:
     head = Head(
         magic=MAGIC,
@@ -149,6 +153,11 @@ def _bodies(
     for events in feed.batches(ROWS_PER_FRAME):
         count += len(events)
         yield from _split(FEED, events)
+    for section, rows in notes.items():
+        rest = iter(rows)
+        while batch := list(islice(rest, ROWS_PER_FRAME)):
+            count += len(batch)
+            yield from _split(section, batch)
     yield _encode(("end", count))
 
 
@@ -189,13 +198,22 @@ class Contents:
 
     Args:
         check: called with the head before the rest is read; may raise to reject the snapshot.
+        notes: the decoder of a batch of rows, for each section of notes.
+
+    Attributes:
+        rows: those of each table, and of each section of notes.
     """
 
-    def __init__(self, tables: Sequence[Table[Any, Any]], check: Callable[[Head], None]) -> None:
-        self.rows: dict[str, dict[Any, Any]] = {table.name: {} for table in tables}
+    def __init__(
+        self,
+        tables: Sequence[Table[Any, Any]],
+        check: Callable[[Head], None],
+        notes: Mapping[str, Callable[[msgspec.Raw], list[tuple[Any, Any]]]] | None = None,
+    ) -> None:
+        self._readers = {**{table.name: table.read for table in tables}, **(notes or {})}
+        self.rows: dict[str, dict[Any, Any]] = {name: {} for name in self._readers}
         self.armed: dict[Key, Entry] = {}
         self.events: list[tuple[int, bytes]] = []
-        self._readers = {table.name: table.read for table in tables}
         self.head = Head(
             magic=MAGIC, format=FORMAT, clock=0, applied=0, digest=0, counters={}, forgotten=0
         )

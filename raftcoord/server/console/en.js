@@ -73,6 +73,7 @@ export default {
   "came-from": "{from} did not respond, so the page switched to {node}.",
 
   "all-is-well": "All is well",
+  "runs-may-stall": "Sagas may have stalled",
   "not-all-is-well": "Something is wrong",
   "health": "Health: {state}",
   "health.well": "Healthy",
@@ -387,6 +388,8 @@ export default {
   "state-with-problem": "{state}: {problem}",
   "saga": "Saga",
   "saga-name-alone": "Enter the saga's name alone, such as order for steps/order/.",
+  "runs-incomplete":
+    "This list may miss overdue or unattended runs, because this node does not know when some runs last advanced. Open the console of another node, or look again in a few minutes.",
   "run-problem": "Problem",
   "run-problem.unfiltered": "no filter",
   "run-problem.any": "any problem",

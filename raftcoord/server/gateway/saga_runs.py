@@ -2,8 +2,10 @@
 
 The replicated state has the time of a run's begin, of its failures and of its lock's grant, but not
 of its votes, acknowledgements and releases. This node therefore notes the cluster time at which it
-applies them. Ages are lower bounds. If the node did not apply a change itself, it counts from its
-own start, or from the snapshot that it installed.
+applies them. Snapshots carry these notes, so all nodes know the same ages; see `machine.run_notes`.
+
+A backup has no notes, and neither has a snapshot below feature level 10. The changes in such a
+snapshot count from its time. Those ages are lower bounds; see `SagaRuns.unobserved`.
 
 A saga whose runs advance may still have no worker, because `Saga.run` executes its own run. But
 `run` takes the lock at once. Only a worker takes a run that has been waiting.
@@ -12,13 +14,13 @@ The same observations tell when a run may be handed to a worker; see `handover_t
 """
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from raftcoord.commands import RUN_CLAIMS
 from raftcoord.machine.events import Event, LockReleased
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.machine import PRIORITY_GRACE, Machine
+from raftcoord.machine.run_notes import RunNotes, RunTimes
 from raftcoord.machine.transactions.options import DEFAULTS
 from raftcoord.machine.transactions.records import Transaction
 from raftcoord.saga_hooks import is_hook, next_to_apply
@@ -44,43 +46,6 @@ TRANSACTION_CHANGES: Final = frozenset(
 )
 _OUTSIDE_ABORTS: Final = ("rollback", "timeout")
 """Reasons of the decisions that can occur while a step is still running."""
-
-
-@dataclass(slots=True)
-class _Times:
-    """Cluster times of one run.
-
-    Attributes:
-        prefixes: `SagaRuns.prefixes`.
-        changed: its last vote, decision, acknowledgement or release.
-        advanced: the last end of a step or an undo that succeeded or refused.
-        due: when it had become due for its current holder.
-        retried: the first request to retry it after a failure.
-        deaths: holders that have lost its lock without a release, since a function last ended.
-        first_death: the first of those.
-        holders: the grants of its lock so far; None if this node has not applied all its entries.
-        lease: milliseconds of the lease of its last grant.
-        grace: milliseconds for which it is left to its caller; 0 if it was begun for workers.
-        rests_until: no worker gets it earlier.
-        idle_holders: holders since a function last ended or failed, including the current one.
-        failures: `SagaRuns.failures` at its last release.
-        is_locked_after_decision: this node has applied a grant of its lock since the decision.
-    """
-
-    prefixes: list[str]
-    changed: int
-    advanced: int
-    due: int
-    retried: int
-    deaths: int = 0
-    first_death: int = 0
-    holders: int | None = None
-    lease: int = 0
-    grace: int = 0
-    rests_until: int = 0
-    idle_holders: int = 0
-    failures: int = 0
-    is_locked_after_decision: bool = False
 
 
 class Execution(NamedTuple):
@@ -111,9 +76,11 @@ class SagaRuns:
         self.on_change: Callable[[int, list[str]], None] = lambda number, prefixes: None
         self._machine = machine
         self._clock_lag = clock_lag
-        self._times: dict[int, _Times] = {}
+        self._times: dict[int, RunTimes] = {}
         self._served: dict[str, int] = {}
-        self._complete_since = machine.clock
+        self._complete_since = 0
+        self.snapshot_installed()
+        machine.run_notes = lambda: RunNotes(self._complete_since, self._times, self._served)
 
     # Notifications.
 
@@ -132,7 +99,7 @@ class SagaRuns:
         else:
             self._lock_changed(event)
 
-    def _observe(self, number: int) -> _Times | None:
+    def _observe(self, number: int) -> RunTimes | None:
         """Return the times of an unfinished run, to be updated. Forget those of a finished one."""
         if number not in self._times:
             record = self._machine.transactions.table.rows.get(number)
@@ -185,7 +152,7 @@ class SagaRuns:
             self._released(number, record, times, event.data)
             self.on_change(number, times.prefixes)
 
-    def _granted(self, number: int, record: Transaction, times: _Times, prefix: str) -> None:
+    def _granted(self, number: int, record: Transaction, times: RunTimes, prefix: str) -> None:
         now = self._entry_time()
         if times.holders is not None:
             times.holders += 1
@@ -198,7 +165,9 @@ class SagaRuns:
             if len(self._served) > MAX_SAGAS:
                 del self._served[next(iter(self._served))]
 
-    def _released(self, number: int, record: Transaction, times: _Times, end: LockReleased) -> None:
+    def _released(
+        self, number: int, record: Transaction, times: RunTimes, end: LockReleased
+    ) -> None:
         now = times.changed = self._entry_time()
         times.rests_until = 0
         if (failures := self.failures(number, record)) != times.failures:
@@ -224,9 +193,11 @@ class SagaRuns:
         return self._machine.clock + min(self._clock_lag(), PRIORITY_GRACE)
 
     def snapshot_installed(self) -> None:
-        """Let the changes that a snapshot skipped count from now."""
-        self._times.clear()
-        self._complete_since = self._machine.clock
+        """Continue the snapshot's notes. Without any, let the skipped changes count from now."""
+        notes = self._machine.take_loaded_notes()
+        if notes is None:
+            notes = RunNotes(self._machine.clock, times={}, served=self._served)
+        self._complete_since, self._times, self._served = notes
 
     # Reads.
 
@@ -256,6 +227,15 @@ class SagaRuns:
     def served(self, prefix: str) -> int | None:
         """Return when a worker of a saga last took a run that had waited, or None."""
         return self._served.get(prefix)
+
+    def unobserved(self, number: int) -> tuple[int, int] | None:
+        """Return the span of a run's life that the notes miss, unless it has advanced since."""
+        begun = self._machine.transactions.progress.table[number].begun
+        times = self._times.get(number)
+        has_advanced = times is not None and times.advanced > self._complete_since
+        if has_advanced or begun >= self._complete_since:
+            return None
+        return begun, self._complete_since
 
     def due(self, number: int, record: Transaction) -> tuple[int, str]:
         """Return from when a run without a holder is due, and its step that is due first."""
@@ -328,16 +308,20 @@ class SagaRuns:
         is_repeated = times.deaths >= REPEATED_DEATHS and self._has_deaths(number, record, times)
         return times.first_death if is_repeated else None
 
-    def _has_deaths(self, number: int, record: Transaction, times: _Times) -> bool:
+    def _has_deaths(self, number: int, record: Transaction, times: RunTimes) -> bool:
         """Return whether no function has succeeded or failed since `first_death`."""
         failures = (self._backoff(number, record, name)[0] for name in self._next(number, record))
         return times.deaths > 0 and max(failures, default=0) < times.first_death
 
-    def _times_of(self, number: int) -> _Times:
+    def _times_of(self, number: int) -> RunTimes:
         if (times := self._times.get(number)) is not None:
             return times
-        since = max(self._machine.transactions.progress.table[number].begun, self._complete_since)
-        return _Times([], changed=since, advanced=since, due=since, retried=since)
+        since = advanced = begun = self._machine.transactions.progress.table[number].begun
+        if begun < self._complete_since:
+            since = self._complete_since
+            if not _is_at_first_step(self._machine.transactions.table[number]):
+                advanced = since
+        return RunTimes([], changed=since, advanced=advanced, due=since, retried=since)
 
     def _next(self, number: int, record: Transaction) -> list[str]:
         """Return the next step of an undecided run, or the next participants of a decided one."""
@@ -369,6 +353,12 @@ class SagaRuns:
         backoff = Backoff.of(transactions.progress.options.get(number) or DEFAULTS)
         interval = backoff.interval(len(failed) if counted is None else counted.attempts)
         return failed[-1].time, failed[-1].time + round(interval * 1000)
+
+
+def _is_at_first_step(record: Transaction) -> bool:
+    """Return whether the replicated state shows that no function of a run has ended yet."""
+    has_voted = any(one.vote and not is_hook(one.name) for one in record.participants)
+    return record.decision is None and not has_voted
 
 
 def _scatter(number: int) -> float:

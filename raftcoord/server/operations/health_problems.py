@@ -199,6 +199,11 @@ WARNINGS: Final = {
         "damaged files that {node} has found since it started: {count}; it has replaced {file};"
         " check its disk"
     ),
+    "run-ages-unknown": (
+        "runs of sagas that may have stalled unnoticed: {count}; {node} does not know when they"
+        " last advanced, so it counts their ages from a snapshot: ask the other nodes, or check"
+        " again after health.max_step_age"
+    ),
     "processor-short": (
         "{node} is short of processor time, and gets {percent} % of a core; that can also cause"
         " slow syncs and elections: reduce its load, or give it more processor time"

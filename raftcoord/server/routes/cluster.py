@@ -19,6 +19,7 @@ from raftcoord.server.operations.health.checks import (
     disk_warnings,
     is_cut_off,
     problems_of,
+    saga_warnings,
     tolerated_failures,
     warnings_of,
 )
@@ -48,6 +49,7 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
     backlog = await context.surveyor.survey(context.gateway, context.health)
     status = context.status()
     warnings = access_warnings(context.auth, context.machine) + warnings_of(context.machine)
+    warnings += saga_warnings(backlog.runs, status.id)
     view: schemas.Cluster = {
         "cluster": status.cluster,
         "origin": status.origin or None,

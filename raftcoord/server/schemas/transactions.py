@@ -65,10 +65,16 @@ Transaction.__doc__ = results.TransactionState.__doc__
 
 
 class Transactions(TypedDict):
-    """A page of transactions."""
+    """A page of transactions.
+
+    Attributes:
+        incomplete: true if the request asks for problems, and the node may miss runs that are
+            `overdue` or `unattended`, because it does not know when they last advanced.
+    """
 
     transactions: list[Transaction]
     next: Next[int]
+    incomplete: NotRequired[bool]
 
 
 class ClaimedRun(TypedDict):

@@ -76,6 +76,9 @@ async def every_state_problem() -> list[str]:
         apply(server, AcquireLock("steps/order/1", "worker", ttl=DAY))
         server.node.advance(600_000)
         found += await problems(server)
+        server.node.append(b"")  # a snapshot has the time of its last entry
+        server.gateway.resync()  # as after a snapshot without notes on runs
+        found += await problems(server)
     async with served(level=3) as server:  # where transactions have a fixed limit
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(

@@ -28,6 +28,18 @@ def sick_runs(cluster: MemoryCluster, client: Client) -> dict[str, Run]:
     return runs
 
 
+def load_snapshot(cluster: MemoryCluster, *, has_notes: bool) -> None:
+    """Make the node continue from a snapshot of its state, with or without its notes on runs."""
+
+    def load(server: InMemoryServer) -> None:
+        server.node.append(b"")  # a snapshot has the time of its last entry
+        if has_notes:
+            server.machine.restore(list(server.machine.pack()))
+        server.gateway.resync()
+
+    cluster.do(load)
+
+
 def begin_runs(cluster: MemoryCluster, saga: str, keys: range) -> None:
     """Begin many runs of a saga, faster than requests can."""
 

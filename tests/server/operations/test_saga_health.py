@@ -17,6 +17,7 @@ from tests.client.harness import InspectedCluster
 from tests.memory import kept_entries
 from tests.server.operations.health_helpers import configure
 from tests.server.operations.saga_runs import DAY, Run, RunWithHooks
+from tests.server.operations.sick_runs import load_snapshot
 
 LIMIT = 300
 OVERDUE, UNATTENDED = "step-overdue", "run-unattended"
@@ -39,6 +40,14 @@ class Node:
     def configure(self, max_step_age: float) -> None:
         health = HealthConfig(max_step_age=max_step_age)
         self.cluster.do(lambda server: configure(server, health=health))
+
+    def uncertain(self) -> int:
+        """Return the count in the warning about unknown ages, and check that the list agrees."""
+        records = json.loads(self.get("v1/cluster"))["warning_records"]
+        count = sum(it["figures"]["count"] for it in records if it["code"] == "run-ages-unknown")
+        listed = json.loads(self.get("v1/transactions?problem=any"))
+        assert listed.get("incomplete", False) == (count > 0)
+        return count
 
     def after(self, seconds: float) -> dict[str, dict[str, Any]]:
         """Advance the time, check the gauges, and return each problem's values by its code."""
@@ -251,14 +260,60 @@ def test_threshold_can_be_raised_or_disabled(
     assert set(node.after(1)) == expected
 
 
-def test_changes_that_a_snapshot_skipped_count_from_its_installation(node: Node) -> None:
-    node.begin("1").take()
+def test_changes_in_a_snapshot_without_notes_count_from_its_time(node: Node) -> None:
+    run = node.begin("1")
+    run.take()
+    run.succeed("a")
     node.begin("2")
+    node.cluster.advance(LIMIT - 1)
+    load_snapshot(node.cluster, has_notes=False)
+    assert (node.after(1), node.uncertain()) == ({}, 0)  # no run is old enough to have stalled
+    assert (node.after(1), node.uncertain()) == ({}, 2)
+    for query in "", "problem=failing":
+        assert "incomplete" not in json.loads(node.get(f"v1/transactions?{query}"))
+    assert (node.after(LIMIT - 2), node.uncertain()) == ({}, 2)
+    assert (set(node.after(1)), node.uncertain()) == ({OVERDUE, UNATTENDED}, 0)
+
+
+def test_run_that_advances_after_a_snapshot_without_notes_is_certain(node: Node) -> None:
+    run = node.begin()
+    run.take()
+    run.succeed("a")
     node.cluster.advance(LIMIT)
-    node.begin(saga="other/")  # a snapshot has the time of its last entry
-    node.cluster.do(lambda server: server.gateway.resync())
+    load_snapshot(node.cluster, has_notes=False)
+    assert (node.after(1), node.uncertain()) == ({}, 1)
+    run.succeed("b")
+    assert node.uncertain() == 0
+
+
+def test_first_step_counts_from_its_grant_even_without_notes(node: Node) -> None:
+    run = RunWithHooks(node.client)
+    run.take()
+    run.send("votes", participant=run.HOOKS["abort"], vote="commit")
+    node.cluster.advance(LIMIT)
+    load_snapshot(node.cluster, has_notes=False)
+    assert (node.after(1)[OVERDUE]["seconds"], node.uncertain()) == (LIMIT + 1, 0)
+
+
+def test_snapshot_keeps_the_deaths_of_workers(node: Node) -> None:
+    run = node.begin()
+    for _ in range(3):
+        run.take(ttl=LIMIT / 3)
+        node.cluster.advance(LIMIT / 3 + 1)
+    load_snapshot(node.cluster, has_notes=True)
+    assert list(node.after(LIMIT / 3 + 1)) == [OVERDUE]
+
+
+def test_snapshot_keeps_that_workers_serve_a_backlog(node: Node) -> None:
+    first, _ = node.begin("1"), node.begin("2")
+    node.cluster.advance(LIMIT - 1)
+    first.finish()
+    # A restarted node has only what the snapshot says.
+    chunks = node.cluster.do(lambda server: list(server.machine.pack()))
+    node.cluster.do(lambda server: server.gateway.saga_runs._served.clear())
+    node.cluster.do(lambda server: (server.machine.restore(chunks), server.gateway.resync()))
     assert node.after(LIMIT) == {}
-    assert set(node.after(1)) == {OVERDUE, UNATTENDED}
+    assert list(node.after(1)) == [UNATTENDED]
 
 
 def test_all_batches_are_counted(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -160,6 +160,8 @@ function headline(status, cluster) {
   if (status.cut_off) return t("cut-off");
   if (!status.leader) return t("no-leader");
   if (!healthy(status, cluster)) return t("not-all-is-well");
+  if (recordsOf(cluster, "warning").some(({ code }) => code === "run-ages-unknown"))
+    return t("runs-may-stall");
   return t(cluster ? "all-is-well" : "available");
 }
 

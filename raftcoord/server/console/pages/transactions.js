@@ -59,6 +59,7 @@ export const list = new List("transactions", {
     h("div", { key: "filters", class: "filters" }, states(), outcomes()),
     h("div", { key: "problems", class: "filters" }, problems(), retryAll(list.prefix(), saga())),
     hint(),
+    list.loaded?.incomplete && h("p", { key: "incomplete", class: "note warn" }, t("runs-incomplete")),
   ],
   empty: () =>
     chosen() === "open" && !list.isSparse()

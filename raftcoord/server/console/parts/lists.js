@@ -40,7 +40,7 @@ export class List {
   constructor(what, { concerns = [what], ...options }) {
     const defaults = { size: SIZE, source: () => path(what), entries: (page) => page[what] };
     Object.assign(this, { what, events: concerns, lines: true }, defaults, options);
-    /** Last result of `load`: {page, entries, next, read}, or {refused}. */
+    /** Last result of `load`: {page, entries, next, read, incomplete}, or {refused}. */
     this.loaded = null;
     /** The URL's query at the last load. */
     this.filters = null;
@@ -91,7 +91,7 @@ export class List {
   /** Load the current page of the sorted list. `among` is set if the node has more entries. */
   async loadSorted({ column, descending }) {
     const start = (this.afters.length - 1) * this.size;
-    const { entries, next, read } = await this.fetch(null, MAX_LIMIT, SORTED);
+    const { entries, next, read, incomplete } = await this.fetch(null, MAX_LIMIT, SORTED);
     const compare = (one, other) => {
       const [a, b] = [one, other].map(column.sortBy);
       if (a === undefined || b === undefined) return (a === undefined) - (b === undefined);
@@ -102,6 +102,7 @@ export class List {
       next: entries.length > start + this.size,
       among: next ? entries.length : null,
       read,
+      incomplete,
     };
   }
 
@@ -113,6 +114,7 @@ export class List {
       const page = await look(this.source(), { ...query, after: found.next });
       found.entries.push(...this.entries(page));
       found.next = page.next;
+      if (page.incomplete) found.incomplete = true;
       if (!page.next) break;
     }
     return found;

@@ -95,6 +95,13 @@ def disk_warnings(status: NodeStatus) -> list[HealthProblem]:
     return [HealthProblem("file-replaced", node=status.id, file=status.last_replaced, count=count)]
 
 
+def saga_warnings(runs: StalledRuns, node: str) -> list[HealthProblem]:
+    """Return a warning if the stalled runs that this node reports may not be all."""
+    if not runs.uncertain:
+        return []
+    return [HealthProblem("run-ages-unknown", node=node, count=runs.uncertain)]
+
+
 def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[HealthProblem]:
     """Return the problems found in a node's status and the state machine's alarms."""
     found = list(_disk_problems(status))

@@ -67,10 +67,12 @@ class StalledRuns(NamedTuple):
     Attributes:
         overdue: runs whose step, undo or hook has been running for too long.
         unattended: due runs that no worker takes.
+        uncertain: number of other runs that may be either, because their ages are lower bounds.
     """
 
     overdue: Stalled
     unattended: Stalled
+    uncertain: int = 0
 
 
 class RunSurveyor:
@@ -120,6 +122,7 @@ class _Survey:
         self._overdue = Stalled()
         self._waiting: dict[tuple[str, ...], Stalled] = {}
         self._busy: set[str] = set()
+        self._uncertain = 0
 
     def examine(self, number: int) -> None:
         """Count a transaction if it is a run that stands still."""
@@ -138,13 +141,24 @@ class _Survey:
             if 0 < self._max_age < (age := self._age(due)):
                 waiting = self._waiting.setdefault(tuple(prefixes), Stalled())
                 waiting.add(StalledRun(age, number, prefixes[0], _awaited(record, step)))
+            else:
+                self._count_if_uncertain(number, self._max_age)
             return
         saga = grant.name.removesuffix(str(number))
         step, began, due = self._runs.execution(number, record, grant)
-        if 0 < (_attempt_timeout(grant) or self._max_age) < (age := self._age(began)):
+        attempt_limit = _attempt_timeout(grant) or self._max_age
+        if 0 < attempt_limit < (age := self._age(began)):
             self._overdue.add(StalledRun(age, number, saga, step, _owner(grant)))
-        elif self._age(due) > self._max_age:
+            return
+        self._count_if_uncertain(number, attempt_limit)
+        if self._age(due) > self._max_age:
             self._busy.add(saga)
+
+    def _count_if_uncertain(self, number: int, limit: float) -> None:
+        """Count a run if it began over `limit` seconds ago, and the notes do not reach so far."""
+        if limit > 0 and (span := self._runs.unobserved(number)) is not None:
+            begun, observed_since = span
+            self._uncertain += self._age(observed_since) <= limit < self._age(begun)
 
     def result(self) -> StalledRuns:
         """Return the stalled runs, without those that wait for busy workers."""
@@ -154,7 +168,7 @@ class _Survey:
                 unattended.add(waiting.longest, waiting.ids)
         self._overdue.ids.sort()
         unattended.ids.sort()
-        return StalledRuns(self._overdue, unattended)
+        return StalledRuns(self._overdue, unattended, self._uncertain)
 
     def _is_draining(self, saga: str) -> bool:
         served = self._runs.served(saga)

@@ -28,6 +28,11 @@ class Problems:
             "overdue": backlog.runs.overdue.ids,
             "unattended": backlog.runs.unattended.ids,
         }
+        self._has_uncertain_runs = backlog.runs.uncertain > 0
+
+    def is_incomplete(self, wanted: Wanted | None) -> bool:
+        """Return whether a list may lack runs, or without a filter, some of their problems."""
+        return self._has_uncertain_runs and wanted != "failing"
 
     def candidates(self, wanted: Wanted, after: int | None) -> list[int]:
         """Return the next ids that had a problem, sorted, and more of them than a page scans."""

@@ -197,6 +197,8 @@ async def list_transactions(context: AppContext, request: Request, params: _List
         return {"transactions": entries, "next": cursor if last is None else last}
 
     result = await read_paced(context, request, params, query)
+    if problems and problems.is_incomplete(params.problem):
+        result.value["incomplete"] = True
     return Response(result.value, result.revision, headers=result.headers)
 
 
