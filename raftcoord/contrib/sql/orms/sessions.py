@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import ExitStack, suppress
 from functools import partial
 from importlib import import_module
-from typing import Any, Self
+from typing import Any, Final, Self
 from weakref import WeakSet
 
 from raftcoord.client import Misused
@@ -29,6 +29,8 @@ from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.contrib.sql.orms import alchemy, alchemy_private, begin_hooks
 from raftcoord.contrib.sql.orms.other_databases import OtherDatabases
 
+_MAX_FLUSHES: Final = 100
+"""The limit of `Session.commit`, which ends a hook that adds changes after every flush."""
 _had_block: WeakSet[Any] = WeakSet()
 """The sessions' transactions in which a two-phase transaction has run."""
 
@@ -171,9 +173,7 @@ class Sessions:
                 raise Misused(text, reason="ended")
         sessions = self._find()
         self._sessions |= sessions
-        for session in sessions:
-            _flush_session(session)
-            _flush_session(session)  # an after_flush hook may have added changes
+        _flush_until_clean(sessions)
         for others in self._others:
             others.check()
         self._is_releasing = True
@@ -226,6 +226,20 @@ class Sessions:
             if added in session:
                 session.expunge(added)
         session.expire_all()
+
+
+def _flush_until_clean(sessions: Collection[Any]) -> None:
+    """Flush again while hooks add changes, which would otherwise miss the transaction."""
+    for _ in range(_MAX_FLUSHES):
+        for session in sessions:
+            _flush_session(session)
+        if not any(session.new or session.dirty or session.deleted for session in sessions):
+            return
+    text = (
+        f"the block's SQLAlchemy session still has changes after {_MAX_FLUSHES} flushes: check"
+        " whether a hook, such as after_flush, adds one every time"
+    )
+    raise import_module("sqlalchemy.orm.exc").FlushError(text)
 
 
 def _flush_session(session: Any) -> None:

@@ -5,6 +5,8 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, contextmanager
 from contextvars import copy_context
+from itertools import count
+from unittest.mock import patch
 
 import pytest
 from sqlalchemy import Column, Integer, event
@@ -16,8 +18,9 @@ from sqlalchemy.orm import (
     scoped_session,
     sessionmaker,
 )
+from sqlalchemy.orm.exc import FlushError
 
-from raftcoord.client import AsyncClient, GuardFailed, LockLost, Malformed, Misused
+from raftcoord.client import AsyncClient, Grant, GuardFailed, LockLost, Malformed, Misused
 from raftcoord.contrib import sql
 from tests.cluster.harness import wait_for
 from tests.contrib.sql import sources
@@ -283,6 +286,42 @@ def test_listener_may_open_a_block_after_the_commit(database, raftcoord_client, 
     with shop.lock(raftcoord_client, "bolt") as session:
         event.listen(session, "after_commit", reorder)
     assert done == ["reorder"]
+
+
+def chain_effects(session, names):
+    """Let each flush add the next of these effects."""
+
+    @event.listens_for(session, "after_flush_postexec")
+    def add_next(*_):
+        if (name := next(names, None)) is not None:
+            session.add(Effect(action=name))
+
+
+@on("sqlite")
+@pytest.mark.usefixtures("tables")
+def test_changes_of_chained_flush_hooks_commit_under_the_lock(database, raftcoord_client):
+    def record_release(grant):
+        at_release.append(effects(database))
+        return release(grant)
+
+    at_release = []
+    release = Grant.release
+    shop = sql.Database(sessionmaker(database.engine()))
+    with patch.object(Grant, "release", record_release):
+        with shop.lock(raftcoord_client, "bolt") as session:
+            chain_effects(session, iter("bcd"))
+            session.add(Effect(action="a"))
+    assert at_release[0] == ["a", "b", "c", "d"]
+
+
+@on("sqlite")
+@pytest.mark.usefixtures("tables")
+def test_flush_hook_that_never_ends_rolls_the_block_back(database, raftcoord_client):
+    shop = sql.Database(sessionmaker(database.engine()))
+    with pytest.raises(FlushError), shop.lock(raftcoord_client, "bolt") as session:
+        chain_effects(session, map(str, count()))
+        session.add(Effect(action="a"))
+    assert effects(database) == []
 
 
 @on("postgres")
