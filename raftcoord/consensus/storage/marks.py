@@ -160,6 +160,11 @@ def incompleteness(disk: Disk, folder: str, found: Recovered) -> DataDamaged | N
                 " Only if the node had crashed before this copy was made, and has not run since,"
                 f" delete the files {folder}/running-* and start again"
             )
+            if found.contents.boot > mark.boot:  # those versions neither write nor remove marks
+                text += (
+                    ". But if a version before 0.9.0 has run on this copy, the original is"
+                    " outdated: do not start on it, and delete those files instead"
+                )
             return DataDamaged(text, file=f"{folder}/{_name(mark)}", offset=0)
     return None
 

@@ -179,6 +179,22 @@ def test_a_copy_after_a_stop_and_a_run_of_an_older_version_starts() -> None:
     assert_opens_whole(world)
 
 
+def test_a_copy_on_which_an_older_version_has_run_is_not_replaced_by_its_original() -> None:
+    world = running_world()
+    world.crash()
+    replace_folder(world, world.disk.copy(FOLDER))
+    with pytest.raises(DataDamaged) as refusal:
+        world.open()
+    assert "before 0.9.0" not in refusal.value.detail
+    world = running_world()
+    world.crash()
+    world.open()  # an older version writes no marks
+    world.crash()
+    replace_folder(world, world.disk.copy(FOLDER))
+    with pytest.raises(DataDamaged, match=r"before 0\.9\.0 .* the original is outdated"):
+        world.open()
+
+
 def test_a_stopped_copy_restarts_on_a_file_system_without_birth_times() -> None:
     world = running_world()
     stop(world)
