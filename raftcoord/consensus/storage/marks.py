@@ -162,8 +162,10 @@ def incompleteness(disk: Disk, folder: str, found: Recovered) -> DataDamaged | N
             )
             if found.contents.boot > mark.boot:  # those versions neither write nor remove marks
                 text += (
-                    ". But if a version before 0.9.0 has run on this copy, the original is"
-                    " outdated: do not start on it, and delete those files instead"
+                    ". But if a version before 0.9.0 has run on this copy, the original may be"
+                    " outdated too. Then delete those files if the node was not running when the"
+                    " copy was made, and has not run on the original since. If it has run on both,"
+                    " keep both, and replace the node's data"
                 )
             return DataDamaged(text, file=f"{folder}/{_name(mark)}", offset=0)
     return None

@@ -191,7 +191,7 @@ def test_a_copy_on_which_an_older_version_has_run_is_not_replaced_by_its_origina
     world.open()  # an older version writes no marks
     world.crash()
     replace_folder(world, world.disk.copy(FOLDER))
-    with pytest.raises(DataDamaged, match=r"before 0\.9\.0 .* the original is outdated"):
+    with pytest.raises(DataDamaged, match=r"before 0\.9\.0 .* the original may be outdated"):
         world.open()
 
 
