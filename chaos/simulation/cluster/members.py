@@ -104,6 +104,22 @@ class Member:
         self.levels = self.runs = LEVELS
         self.moves = 0
         self.restore: Callable[[], None] | None = None
+        self._had_followed = False
+
+    @property
+    def has_followed(self) -> bool:
+        """Whether any process of this host has synced a leader's entry."""
+        if self._had_followed or self.node is None:
+            return self._had_followed
+        core = self.node.core
+        return core.term_at(core.log.synced_index) != 0  # initial entries have the term 0
+
+    def forget_process(self) -> None:
+        """Record that the current process, if any, has ended."""
+        self._had_followed = self.has_followed
+        self.process = None
+        self.paused = False
+        self.stopping = False
 
     @property
     def node(self) -> Node | None:

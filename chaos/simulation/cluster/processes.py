@@ -164,7 +164,7 @@ class Processes:
         ran = self.loop.is_alive(member.name)
         self.loop.kill(member.name)
         member.disk.crash(member.rng, power=power)
-        member.process, member.paused, member.stopping = None, False, False
+        member.forget_process()
         if kill:
             member.stopped_for = why
         if ran:

@@ -26,11 +26,15 @@ def may_lose(world: World, victim: str) -> bool:
 
     Learners count towards the cluster size: a corrupted learner is promoted too, because the
     corruption is still undetected at that point.
+
+    A voter whose log is still empty has no data to keep: it cannot tell that it has lost none, and
+    abstains once it meets a peer; see `raftcoord.consensus.raft.late_start`.
     """
     known = world.configuration()
     if known is None:
         return False
-    whole = [name for name in known.voters if name != victim and is_intact(world.hosts[name])]
+    others = [world.hosts[name] for name in known.voters if name != victim]
+    whole = [member for member in others if is_intact(member) and member.has_followed]
     return len(whole) * 2 > len(known.voters | set(world.members))
 
 

@@ -1,6 +1,7 @@
 """Scripted regression tests for bugs that random faults trigger too rarely for a mutation."""
 
 from chaos.simulation.cluster.world import World
+from chaos.simulation.faults.data_loss import may_lose
 from chaos.simulation.profiles import PROFILES, replace
 from raftcoord.consensus.node import Node, Outcome
 
@@ -38,6 +39,24 @@ def knows(world: World, name: str, learner: str) -> bool:
     """Return whether the member's latest configuration has the learner's new incarnation."""
     members = node(world, name).core.history.current.members
     return learner in members and members[learner].incarnation != 0
+
+
+def test_no_data_is_lost_while_a_voter_has_an_empty_log() -> None:
+    world = World(1, profile=replace(PROFILES["five"], members=3, spares=0, clients=0))
+    cut(world, ["n3"], ["n1", "n2"])
+    cut(world, ["n1", "n2"], ["n3"])
+    world.begin()
+    world.until(lambda: world.leader() is not None, 10, "n1 and n2 have a leader")
+    world.run(1.0)
+    assert not may_lose(world, "n1")
+    world.kill("n3")
+    assert not may_lose(world, "n1")
+    world.loop.net.heal_all()
+    world.start("n3")
+    world.until(lambda: may_lose(world, "n1"), 30, "n3 has caught up")
+    world.kill("n3")
+    assert may_lose(world, "n1")
+    world.loop.close()
 
 
 def test_wiped_member_retries_an_uncommitted_join() -> None:
