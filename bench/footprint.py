@@ -26,8 +26,8 @@ from bench.systems.nodes import HOST, fetch_json, running
 from bench.systems.raftcoord import Raftcoord
 from raftcoord.client import Client
 from raftcoord.errors import LimitReached
-from raftcoord.inputs import parse_size
 from raftcoord.server.operations.health.memory_limit import memory_needed
+from raftcoord.shared.inputs import parse_size
 
 MIB = 1 << 20
 SAMPLING = 0.2

@@ -31,8 +31,8 @@ from bench.scenarios.stalls.measure import report, stalls
 from bench.smoke import smoke_cost, smoke_partitions, smoke_stalls, smoke_workers
 from bench.systems import KINDS
 from bench.versus import CASES, commit_of, comparison, versus
-from raftcoord import cluster_name
 from raftcoord.local.errors import ClusterError
+from raftcoord.shared import cluster_name
 
 ONLY_IF_SELECTED = ("connections", "crowds", "keys", "many_keys", "slow_disks", *PARTS)
 """Scenarios and parts that would take minutes of a complete run."""

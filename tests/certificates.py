@@ -10,7 +10,7 @@ from raftcoord.server.config.sections import TlsConfig
 
 pytest.importorskip("cryptography")
 
-from raftcoord.cli.authority import Authority
+from raftcoord.cli.security.authority import Authority
 
 DAY = timedelta(days=1)
 HERE = ("localhost", "127.0.0.1")

@@ -18,7 +18,7 @@ from time import perf_counter
 from bench.load.dialects import Conversation, Dialect, UnexpectedResponse
 from bench.load.jobs import CONNECT
 from bench.load.wire import Connection
-from raftcoord.incremental import batches
+from raftcoord.shared.incremental import batches
 
 STEP = 0.002
 """Seconds between checks for new arrivals and overdue responses."""

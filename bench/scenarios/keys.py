@@ -24,7 +24,7 @@ from bench.scenarios.scenario import Case, Plan, Scenario
 from bench.systems.nodes import System, fetch_json
 from bench.systems.raftcoord import Raftcoord
 from raftcoord.commands import KeyBounds
-from raftcoord.incremental import batches
+from raftcoord.shared.incremental import batches
 
 CALLERS = 64
 COMPARED_KEYS = 1_000

@@ -34,10 +34,10 @@ from chaos.workloads import DEFAULT_WORKLOADS, workload
 from chaos.workloads.etcd import Etcd
 from cluster.harness.connect import PLAINTEXT, ConnectOptions
 from cluster.harness.nodes import Members
-from raftcoord import system
 from raftcoord.client.transport.addresses import CA, CREDENTIAL
 from raftcoord.local.data.folder import held
 from raftcoord.local.data.layout import LAST_PORT, ClusterLayout
+from raftcoord.shared import system
 
 REPORT, HISTORY = "report.html", "history.jsonl"
 KEPT = frozenset((REPORT, HISTORY, SCHEDULE))

@@ -11,12 +11,12 @@ from chaos.nemesis.network.proxy import ProxiedLinks, ProxyConfig
 from chaos.running.settings import Settings
 from chaos.workloads.etcd import Etcd
 from cluster.harness.nodes import Nodes
-from raftcoord import cluster_name
 from raftcoord.local.commands.up import certify, node_program
 from raftcoord.local.data.folder import DataFolder
 from raftcoord.local.data.layout import HOST, check_ports, free_port, is_free
 from raftcoord.local.data.state import write_whole
 from raftcoord.local.errors import ClusterError
+from raftcoord.shared import cluster_name
 
 NODES = 3
 RESPONSE_TIMEOUT = 10.0

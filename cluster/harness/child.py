@@ -16,7 +16,7 @@ from typing import ClassVar
 from raftcoord.local.child import LoggedProcess
 from raftcoord.local.errors import ClusterError
 from raftcoord.local.processes import describe_end
-from raftcoord.system import LINUX
+from raftcoord.shared.system import LINUX
 
 STOP_TIMEOUT = 10.0
 """Seconds that a process has to exit before it is killed."""

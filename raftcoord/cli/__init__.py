@@ -1,7 +1,7 @@
 """The `raftcoord` command line: thin wrappers around the client and the server.
 
-`COMMANDS` names the module of each command, which is imported only when the command runs. `common`
-has the shared options, output and error handling.
+`COMMANDS` names the module of each command, which is imported only when the command runs. `shared`
+has the common options, output and error handling.
 """
 
 import gc
@@ -13,29 +13,30 @@ from typing import Any
 
 import click
 
-from raftcoord import __version__, system
+from raftcoord import __version__
+from raftcoord.shared import system
 
 COMMANDS = {
-    "access": ("access", "Manage identities, roles and credentials."),
-    "budget": ("budget", "Show the use of the memory budget, or change its limits."),
-    "certs": ("certs", "Create certificates for development."),
-    "cluster": ("members", "Show, check and remove members, or transfer leadership."),
+    "access": ("security.access", "Manage identities, roles and credentials."),
+    "budget": ("cluster.budget", "Show the use of the memory budget, or change its limits."),
+    "certs": ("security.certs", "Create certificates for development."),
+    "cluster": ("cluster.members", "Show, check and remove members, or transfer leadership."),
     "deploy": ("deploy", "Write the files with which each host installs a secure node."),
     "election": ("views", "Inspect elections, or depose a leader."),
-    "key": ("keys", "Read, write, list and watch keys."),
+    "key": ("keys.command", "Read, write, list and watch keys."),
     "local": ("local", "Run a cluster of three nodes on this machine."),
     "lock": ("locks", "Inspect and release locks, or run a command under one."),
     "recover": (
-        "recovery",
+        "backups.recovery",
         "Continue with one intact member after the majority is lost or damaged.",
     ),
     "ring": ("views", "Inspect and delete hash rings, and look up keys."),
     "schedule": ("schedules", "Show the jobs of Celery beat and APScheduler."),
     "serve": ("node", "Run a node until SIGTERM or Ctrl-C."),
     "session": ("views", "Inspect and end sessions."),
-    "snapshot": ("snapshots", "Save a backup, or create a new cluster from one."),
-    "status": ("status", "Show each node's role, leader, revision and problems."),
-    "tx": ("transactions", "Inspect and resolve transactions, including sagas."),
+    "snapshot": ("backups.snapshots", "Save a backup, or create a new cluster from one."),
+    "status": ("cluster.status", "Show each node's role, leader, revision and problems."),
+    "tx": ("transactions.command", "Inspect and resolve transactions, including sagas."),
     "watch": ("views", "Stream the changes under a path: raftcoord watch locks/orders"),
     "worker": (
         "worker",

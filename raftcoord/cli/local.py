@@ -6,7 +6,7 @@ from typing import Any, NoReturn
 
 import click
 
-from raftcoord.cli.posix import require_posix
+from raftcoord.cli.shared.posix import require_posix
 from raftcoord.local.data.layout import INSTALLED
 from raftcoord.local.errors import ClusterError
 from raftcoord.local.interface import COMMANDS, Command, Parameter

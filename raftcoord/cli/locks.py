@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 import click
 
-from raftcoord.cli.common import (
+from raftcoord.cli.shared.common import (
     AS_JSON,
     CLIENT_NAME,
     NODES,
@@ -28,8 +28,8 @@ from raftcoord.cli.common import (
     warn,
     with_client,
 )
-from raftcoord.cli.posix import require_posix
-from raftcoord.cli.prefixes import readable_entries
+from raftcoord.cli.shared.posix import require_posix
+from raftcoord.cli.shared.prefixes import readable_entries
 from raftcoord.client import Client, LockTimeout
 from raftcoord.client.extensions import request
 from raftcoord.errors import RaftcoordError

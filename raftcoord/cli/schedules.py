@@ -4,8 +4,8 @@ from typing import Any
 
 import click
 
-from raftcoord.cli.common import AS_JSON, getter, show, with_client
-from raftcoord.cli.prefixes import narrow
+from raftcoord.cli.shared.common import AS_JSON, getter, show, with_client
+from raftcoord.cli.shared.prefixes import narrow
 from raftcoord.client import Client, KeyEntry
 from raftcoord.contrib.schedules import PREFIX, parse_record
 

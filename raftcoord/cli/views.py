@@ -8,8 +8,8 @@ from urllib.parse import quote
 
 import click
 
-from raftcoord.cli import partitions, pollers
-from raftcoord.cli.common import (
+from raftcoord.cli.rings import partitions, pollers
+from raftcoord.cli.shared.common import (
     AS_JSON,
     echo,
     echo_json,
@@ -21,7 +21,7 @@ from raftcoord.cli.common import (
     warn,
     with_client,
 )
-from raftcoord.cli.prefixes import readable_entries, readable_prefixes, suggesting
+from raftcoord.cli.shared.prefixes import readable_entries, readable_prefixes, suggesting
 from raftcoord.client import Client
 from raftcoord.client.extensions import request
 from raftcoord.errors import UnknownRing

@@ -4,12 +4,12 @@ from typing import Any
 
 import click
 
-from raftcoord.cli.common import AS_JSON, getter, pages, show, warn, with_client
-from raftcoord.cli.durations import short_duration
-from raftcoord.cli.prefixes import readable_prefixes
+from raftcoord.cli.shared.common import AS_JSON, getter, pages, show, warn, with_client
+from raftcoord.cli.shared.durations import short_duration
+from raftcoord.cli.shared.prefixes import readable_prefixes
 from raftcoord.client import Client
 from raftcoord.errors import NotFound, StateError
-from raftcoord.saga_hooks import is_hook
+from raftcoord.shared.saga_hooks import is_hook
 
 _Record = dict[str, Any]
 _NEEDED = ("locks", "transactions", "rings")

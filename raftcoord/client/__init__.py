@@ -106,7 +106,7 @@ from raftcoord.errors import (
     VotesMissing,
     WaitCancelled,
 )
-from raftcoord.results import (
+from raftcoord.shared.results import (
     Attempt,
     CallbackState,
     ElectionState,

@@ -7,8 +7,8 @@ for the base class catches it too.
 from collections.abc import Mapping
 from typing import Any
 
-from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import CallerError, LockHeld, NotHolder, NotReady, Unauthenticated
+from raftcoord.shared.cluster_name import ClusterName
 
 
 class Unavailable(NotReady):

@@ -16,9 +16,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftcoord import arguments
 from raftcoord.client.runtime import interpreter
 from raftcoord.errors import Malformed
+from raftcoord.shared import arguments
 
 MAX_DEPTH: Final = 16
 BINARY: Final = (bytes, bytearray, memoryview)

@@ -13,10 +13,10 @@ from typing import Any, Final, Literal, NamedTuple, TypedDict
 
 import msgspec
 
-from raftcoord import arguments
 from raftcoord.client.json_values import check_value
 from raftcoord.errors import Malformed
-from raftcoord.inputs import BOOLEANS
+from raftcoord.shared import arguments
+from raftcoord.shared.inputs import BOOLEANS
 
 TTL: Final = 15.0
 WAIT: Final = 30.0

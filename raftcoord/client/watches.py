@@ -16,7 +16,6 @@ from urllib.parse import quote
 
 import msgspec
 
-from raftcoord import arguments
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.forks import check_process
@@ -24,6 +23,7 @@ from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.retries import Backoff, requested_delay
 from raftcoord.client.transport.stream import NoResponse, Response, error_of
 from raftcoord.errors import ClusterError, LimitReached, SlowReader
+from raftcoord.shared import arguments
 
 MAX_BUFFERED, MAX_BUFFERED_BYTES = 10_000, 16 << 20
 """Number and size of unread changes above which a watch pauses until its reader has caught up."""

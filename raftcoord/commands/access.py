@@ -12,7 +12,7 @@ import msgspec
 from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Reply, Verb
 from raftcoord.errors import Unauthenticated
-from raftcoord.kinds import Kind
+from raftcoord.shared.kinds import Kind
 
 
 class AccessBounds:

@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Literal
 
 from msgspec import Struct
 
-from raftcoord.kinds import Kind
+from raftcoord.shared.kinds import Kind
 
 Meta = dict[str, Any]
 """Caller-defined metadata: a JSON object of at most `bounds.META_BYTES` as MessagePack."""

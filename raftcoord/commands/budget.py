@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING, ClassVar, Final, Literal
 
 from msgspec import field
 
-from raftcoord import kinds
 from raftcoord.commands import refusals
 from raftcoord.commands.base import Command, Need, Reply
-from raftcoord.kinds import LIMITS
+from raftcoord.shared import kinds
+from raftcoord.shared.kinds import LIMITS
 
 
 class BudgetBounds:

@@ -23,7 +23,6 @@ from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 
 from tooz import ToozError, coordination, utils
 
-from raftcoord import arguments
 from raftcoord.client import Client
 from raftcoord.client.core import Core
 from raftcoord.client.extensions import original_core, request, run_in_background
@@ -41,6 +40,7 @@ from raftcoord.errors import (
     UnknownSession,
     VersionConflict,
 )
+from raftcoord.shared import arguments
 
 __all__ = ["RaftcoordDriver", "RaftcoordLock"]
 TIMEOUT: Final = 30.0

@@ -14,13 +14,13 @@ from urllib.parse import quote, quote_from_bytes
 
 from tooz import ToozError, coordination, locking, utils
 
-from raftcoord import arguments
 from raftcoord.client import Grant, LockTimeout, Misused
 from raftcoord.client.core import Core
 from raftcoord.client.locks.holds import Hold
 from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime.interpreter import Block, EnteringBlocks, tracked_exit
 from raftcoord.errors import ClusterError, OutcomeUnknown, RaftcoordError
+from raftcoord.shared import arguments
 
 PREFIX: Final = "tooz/"
 

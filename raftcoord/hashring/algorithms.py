@@ -25,8 +25,8 @@ from math import floor, fsum
 from struct import Struct
 from typing import NamedTuple
 
-from raftcoord.arguments import name, shown
 from raftcoord.errors import Malformed
+from raftcoord.shared.arguments import name, shown
 
 try:  # Bypassing OpenSSL is four times as fast.
     from _md5 import md5  # type: ignore[import-not-found]

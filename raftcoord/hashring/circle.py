@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import chain
 
-from raftcoord.incremental import Incremental, batches
+from raftcoord.shared.incremental import Incremental, batches
 
 CHUNK = 128
 SORTED_ABOVE = 8

@@ -13,7 +13,7 @@ from typing import Final
 from raftcoord.hashring.algorithms import ALGORITHMS, position
 from raftcoord.hashring.circle import Circle, sorted_chunks
 from raftcoord.hashring.ring import HashRing, count_zones
-from raftcoord.incremental import Incremental, batches
+from raftcoord.shared.incremental import Incremental, batches
 
 PARTITIONS_HASH: Final = "partitions"
 """The `hash` of such a ring. Older clients refuse it, and so cannot compute wrong owners."""

@@ -12,11 +12,11 @@ from math import ceil, fsum, inf
 from numbers import Real
 from typing import Any, TypeVar
 
-from raftcoord.arguments import name, shown
 from raftcoord.errors import Malformed
 from raftcoord.hashring.algorithms import UNENCODABLE, algorithm_of
 from raftcoord.hashring.circle import PER_YIELD, Circle, sorted_chunks, sorted_incrementally
-from raftcoord.incremental import Incremental, finish
+from raftcoord.shared.arguments import name, shown
+from raftcoord.shared.incremental import Incremental, finish
 
 DEFAULT_BALANCE = 1.25
 """Default `balance` of `Spread`."""

@@ -8,9 +8,9 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable
 from itertools import repeat
 
-from raftcoord.arguments import name
 from raftcoord.hashring.algorithms import UNENCODABLE, md5_number
 from raftcoord.hashring.ring import HashRing
+from raftcoord.shared.arguments import name
 
 PARTS = 16
 """Minimum number of slices per point."""

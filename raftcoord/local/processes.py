@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from raftcoord.system import LINUX
+from raftcoord.shared.system import LINUX
 
 PR_SET_PDEATHSIG = 1
 SOURCE = Path(__file__).resolve().parents[2]

@@ -38,10 +38,10 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, Malformed
-from raftcoord.kinds import LIMITS
 from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.accounts import Account
 from raftcoord.machine.store.tables import Store
+from raftcoord.shared.kinds import LIMITS
 
 MEMORY: Final = "memory"
 HISTORY: Final = "history"

@@ -14,7 +14,7 @@ from msgspec import Raw, Struct, msgpack
 
 from raftcoord.commands import AllGranted, Granted
 from raftcoord.errors import RaftcoordError
-from raftcoord.kinds import Kind
+from raftcoord.shared.kinds import Kind
 
 FIRST_PUBLIC_KEY = " "
 """Keys that sort before this begin with a control character, and are internal."""

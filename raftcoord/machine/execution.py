@@ -17,7 +17,6 @@ from typing import Any
 from raftcoord.commands import BUDGETED, BatchDone, Envelope, Replayed, Reply
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import InternalError, LimitReached, RaftcoordError
-from raftcoord.incremental import Incremental, as_incremental
 from raftcoord.machine.access.access import Access
 from raftcoord.machine.budget import Budget
 from raftcoord.machine.events import AlarmRaised
@@ -28,6 +27,7 @@ from raftcoord.machine.resource import Handler
 from raftcoord.machine.store.alarms import Alarm, Alarms
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import AHEAD, Savepoint, Store
+from raftcoord.shared.incremental import Incremental, as_incremental
 
 EXPIRIES_PER_ENTRY = 256
 CHANGES_PER_ENTRY = 4_096

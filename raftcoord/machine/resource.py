@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, ClassVar, NamedTuple, Self, TypeVar
 
 from raftcoord.commands import Command, Envelope, Reply
-from raftcoord.incremental import Incremental, as_incremental
+from raftcoord.shared.incremental import Incremental, as_incremental
 
 Handler = Callable[[Any, Envelope], Reply | Incremental[Reply]]
 """Executes a command and returns its reply. It may raise a `RaftcoordError` before any change.

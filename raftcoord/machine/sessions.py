@@ -36,12 +36,12 @@ from raftcoord.commands.access import OPERATOR
 from raftcoord.commands.refusals import refuse
 from raftcoord.commands.versions import REVOKED
 from raftcoord.errors import LimitReached, Malformed, SessionGone, UnknownSession
-from raftcoord.incremental import Incremental, as_incremental
 from raftcoord.machine.events import Collection, SessionEvent
 from raftcoord.machine.resource import Gauge, Resource, handles
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import Record, Store, Table
+from raftcoord.shared.incremental import Incremental, as_incremental
 
 Holding = int | tuple[Any, ...]
 END_FIRST = ("wait", "transaction")

@@ -11,8 +11,8 @@ from typing import Generic, NamedTuple, TypeVar
 
 from msgspec import Struct
 
-from raftcoord.incremental import Incremental
 from raftcoord.machine.store.tables import Store
+from raftcoord.shared.incremental import Incremental
 
 _T = TypeVar("_T")
 

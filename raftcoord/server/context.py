@@ -78,7 +78,7 @@ class AppContext:
         require_reached: `Restarts.require_reached`; None for an in-memory node.
         starts: decides which requests start.
         standbys: the idle connections that clients keep for a failover.
-        stand_in: further fields of the status; see `raftcoord.cluster_name`.
+        stand_in: further fields of the status; see `raftcoord.shared.cluster_name`.
     """
 
     gateway: Gateway

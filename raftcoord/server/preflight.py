@@ -18,7 +18,6 @@ from raftcoord.consensus.bootstrap import founding, startup
 from raftcoord.consensus.environment import RealEnvironment
 from raftcoord.consensus.settings import NodeSettings, Start
 from raftcoord.errors import CannotListen, ConfigInvalid, RaftcoordError
-from raftcoord.network import split_address
 from raftcoord.server.addresses import normalize
 from raftcoord.server.config.config import Config
 from raftcoord.server.connections import binding
@@ -33,6 +32,7 @@ from raftcoord.server.operations.certificates.loading import (
 )
 from raftcoord.server.operations.telemetry.traces import open_traces
 from raftcoord.server.process import exit_code_of, node_settings
+from raftcoord.shared.network import split_address
 
 UNIT: Final = Path("/etc/systemd/system/raftcoord.service")
 UNIT_FOLDERS: Final = ("/var/lib/raftcoord", "/var/log/raftcoord")

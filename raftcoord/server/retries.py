@@ -3,7 +3,7 @@
 from typing import NamedTuple, Self
 
 from raftcoord.commands import CallbackOptions
-from raftcoord.saga_backoff import MAX_BACKOFF, MIN_BACKOFF, interval_after
+from raftcoord.shared.saga_backoff import MAX_BACKOFF, MIN_BACKOFF, interval_after
 
 MAX_RETRY_AFTER = 3_600.0
 

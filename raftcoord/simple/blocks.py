@@ -11,8 +11,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from raftcoord.coroutines import complete
 from raftcoord.errors import Malformed, NotHolder, RaftcoordError, rest_wanted
+from raftcoord.shared.coroutines import complete
 from raftcoord.simple.backoff import LONGEST_PAUSE
 from raftcoord.simple.retries import Grant, LockRetries
 

@@ -3,9 +3,9 @@
 from collections.abc import Iterable
 from typing import Any
 
-from raftcoord import arguments
 from raftcoord.errors import Malformed
 from raftcoord.hashring import HashRing
+from raftcoord.shared import arguments
 
 
 class ConsistentHash:

@@ -15,8 +15,6 @@ from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode, urlsplit
 
-from raftcoord import arguments
-from raftcoord.cluster_name import OTHER_CLUSTER, ClusterName, descends_from
 from raftcoord.errors import (
     ERRORS,
     LONGEST_REST,
@@ -25,7 +23,9 @@ from raftcoord.errors import (
     OutcomeUnknown,
     RaftcoordError,
 )
-from raftcoord.network import retry_after
+from raftcoord.shared import arguments
+from raftcoord.shared.cluster_name import OTHER_CLUSTER, ClusterName, descends_from
+from raftcoord.shared.network import retry_after
 from raftcoord.simple.backoff import PROXY, TRANSIENT
 
 MAX_DURATION: Final = 86_400.0

@@ -2,10 +2,10 @@
 
 from datetime import timedelta
 
-from raftcoord import arguments
-from raftcoord.cluster_name import ClusterName
-from raftcoord.coroutines import complete
 from raftcoord.errors import NotPrepared
+from raftcoord.shared import arguments
+from raftcoord.shared.cluster_name import ClusterName
+from raftcoord.shared.coroutines import complete
 from raftcoord.simple.retries import TransactionRetries
 from raftcoord.simple.server import Server, duration
 

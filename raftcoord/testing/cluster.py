@@ -11,17 +11,17 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Self, TypeVar
 
-from raftcoord import arguments, cluster_name
 from raftcoord.client import AsyncClient, Client
 from raftcoord.client.extensions import ClientSet
 from raftcoord.client.sagas.messages import signing_keys
 from raftcoord.commands import LEVELS, CloseSession, Envelope, encode
 from raftcoord.commands.access import OPERATOR
 from raftcoord.errors import Malformed
-from raftcoord.inputs import unquoted
 from raftcoord.machine.levels import raise_level
 from raftcoord.server.config.sections import KEYS
 from raftcoord.server.connections.binding import require_usable
+from raftcoord.shared import arguments, cluster_name
+from raftcoord.shared.inputs import unquoted
 from raftcoord.testing.server import InMemoryServer
 from raftcoord.testing.waits import RealTimeGateway
 

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 import pytest
 
 from raftcoord.client.transport.addresses import NODES
-from raftcoord.cluster_name import TEST_RUN
+from raftcoord.shared.cluster_name import TEST_RUN
 from raftcoord.testing.cluster import MemoryCluster
 
 

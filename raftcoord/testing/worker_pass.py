@@ -15,13 +15,13 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
-from raftcoord import arguments
 from raftcoord.client import Client, Misused, Poller, Saga, extensions
 from raftcoord.client.pollers import poller
-from raftcoord.client.sagas import django_requests
 from raftcoord.client.sagas.functions import StepDatabase
 from raftcoord.client.sagas.steps import databases_of, needs_async_client
+from raftcoord.client.work import django_requests
 from raftcoord.errors import Malformed
+from raftcoord.shared import arguments
 from raftcoord.testing.cluster import MemoryCluster
 
 CONCURRENCY: Final = 1

@@ -32,8 +32,8 @@ def respond_with(monkeypatch: pytest.MonkeyPatch, responses: dict[str, Any]) -> 
             raise response
         return response() if callable(response) else response
 
-    monkeypatch.setattr("raftcoord.cli.asking.read_node", read_node)
-    monkeypatch.setattr("raftcoord.cli.can_stop.INTERVAL", 0)
+    monkeypatch.setattr("raftcoord.cli.cluster.asking.read_node", read_node)
+    monkeypatch.setattr("raftcoord.cli.cluster.can_stop.INTERVAL", 0)
 
 
 def init(folder: Path, *arguments: str) -> Any:

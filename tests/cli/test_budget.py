@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner
 
 from raftcoord.cli import main
-from raftcoord.cli.budget import LIMITS
+from raftcoord.cli.cluster.budget import LIMITS
 from raftcoord.client import Client
 from raftcoord.errors import LimitReached
 from raftcoord.machine.budget import NAMES

@@ -346,8 +346,8 @@ def test_members_behind_forwarded_ports_count(
 
 
 def test_the_address_of_a_stopped_process_is_named_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftcoord.cli.asking.TIMEOUT", 0.1)
-    monkeypatch.setattr("raftcoord.cli.can_stop.INTERVAL", 0)
+    monkeypatch.setattr("raftcoord.cli.cluster.asking.TIMEOUT", 0.1)
+    monkeypatch.setattr("raftcoord.cli.cluster.can_stop.INTERVAL", 0)
     with socket.create_server(("127.0.0.1", 0)) as silent:  # the kernel accepts, as under SIGSTOP
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         done = CliRunner().invoke(main, ["cluster", "can-stop", "--nodes", address])
@@ -371,7 +371,7 @@ def test_show_waits_until_a_node_responds_and_all_expected_members_vote(
         members["n1"] = rounds.pop(0)
 
     next_round(0)
-    monkeypatch.setattr("raftcoord.cli.members.time.sleep", next_round)
+    monkeypatch.setattr("raftcoord.cli.cluster.members.time.sleep", next_round)
     assert members.run("show", "--wait", "1h", "--voters", "3").exit_code == 0
     assert rounds == []
 

@@ -50,7 +50,7 @@ def test_the_file_stays_until_the_new_credential_is_durable(file, monkeypatch):
 
     with monkeypatch.context() as patch:
         full = SimpleNamespace(sync=sync, WINDOWS=False)
-        patch.setattr("raftcoord.cli.credential_files.system", full)
+        patch.setattr("raftcoord.cli.security.credential_files.system", full)
         printed = run("access", "begin", "--output", str(file), code=78).splitlines()[0]
     assert file.read_text() == OPERATOR
     monkeypatch.setenv("RAFTCOORD_CREDENTIAL", printed)

@@ -133,7 +133,7 @@ def test_a_full_disk_leaves_no_folder(monkeypatch):
     def sync(descriptor):
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr("raftcoord.system.sync", sync)
+    monkeypatch.setattr("raftcoord.shared.system.sync", sync)
     assert "No space left" in run("deploy", "init", "orders", *HOSTS, code=78)
     assert os.listdir() == []
 

@@ -27,7 +27,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 
-from raftcoord.cli.authority import client_identity
+from raftcoord.cli.security.authority import client_identity
 
 HOSTS = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 INIT = ("deploy", "init", "orders", *HOSTS)

@@ -28,13 +28,13 @@ def imported_by(*words: str) -> set[str]:
 
 def test_help_imports_no_command() -> None:
     found = {name for name in imported_by("--help") if name.startswith(("raftcoord.", "rich"))}
-    assert found == {"raftcoord.cli", "raftcoord.errors", "raftcoord.system"}
+    assert found == {"raftcoord.cli", "raftcoord.errors", "raftcoord.shared.system"}
 
 
 def test_serve_imports_neither_the_client_nor_other_commands() -> None:
     packages = ("raftcoord.cli.", "raftcoord.client", "rich")
     found = {name for name in imported_by("serve", "--help") if name.startswith(packages)}
-    assert found == {"raftcoord.cli.node", "raftcoord.cli.posix"}
+    assert found == {"raftcoord.cli.node", "raftcoord.cli.shared.posix"}
 
 
 def test_the_local_cluster_loads_no_code_of_the_nodes() -> None:
@@ -44,7 +44,7 @@ def test_the_local_cluster_loads_no_code_of_the_nodes() -> None:
     found = subprocess.check_output(command, cwd=ROOT, text=True, timeout=60).split()
     assert "raftcoord.local.commands.demo" in found
     packages = {name.split(".")[1] for name in found if name.startswith("raftcoord.")}
-    assert packages == {"cli", "errors", "inputs", "local", "system"}
+    assert packages == {"cli", "errors", "local", "shared"}
 
 
 def test_status_and_the_client_package_import_no_large_library() -> None:

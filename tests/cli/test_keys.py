@@ -12,7 +12,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from raftcoord.cli.key_values import MAX_INPUT, print_value
+from raftcoord.cli.keys.values import MAX_INPUT, print_value
 from raftcoord.client.sync.keys import KeyWatch
 from raftcoord.client.sync.watches import Watch
 from raftcoord.server.handling.queries import parser_of

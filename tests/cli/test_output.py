@@ -14,9 +14,10 @@ import pytest
 from click.testing import CliRunner
 
 from cluster.harness.waiting import wait_for
-from raftcoord.cli import main, members, views
-from raftcoord.cli.asking import ask_members
-from raftcoord.cli.reports import distinct_records
+from raftcoord.cli import main, views
+from raftcoord.cli.cluster import members
+from raftcoord.cli.cluster.asking import ask_members
+from raftcoord.cli.cluster.reports import distinct_records
 from raftcoord.client import Change, Client
 from raftcoord.commands import AcquireLock
 from raftcoord.local.data.layout import free_port

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from raftcoord.cli.partitions import LIST_WIDTH, abridged
+from raftcoord.cli.rings.partitions import LIST_WIDTH, abridged
 from raftcoord.client.extensions import request
 from tests.cli.helpers import Shell, lines
 

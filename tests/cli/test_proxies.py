@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from raftcoord.cli import common, main
+from raftcoord.cli import main
+from raftcoord.cli.shared import common
 from raftcoord.client import Client
 from raftcoord.testing.server import InMemoryServer
 from tests.client.harness import InspectedCluster

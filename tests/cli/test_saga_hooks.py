@@ -5,7 +5,7 @@ from threading import Event
 
 import pytest
 
-from raftcoord.cli import saga_runs
+from raftcoord.cli.transactions import saga_runs
 from raftcoord.client import Saga, StepRefused
 from raftcoord.errors import StateError
 from tests.cli.helpers import Cli, lines

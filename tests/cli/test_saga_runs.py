@@ -10,7 +10,9 @@ import pytest
 from click.testing import CliRunner
 
 from cluster.harness.waiting import wait_for
-from raftcoord.cli import main, saga_runs, transactions
+from raftcoord.cli import main
+from raftcoord.cli.transactions import command as transactions
+from raftcoord.cli.transactions import saga_runs
 from raftcoord.client import Client, Saga
 from raftcoord.errors import LimitReached, StateError
 from tests.cli.helpers import Cli, lines

@@ -8,7 +8,8 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner, _NamedTextIOWrapper
 
-from raftcoord.cli import common, main
+from raftcoord.cli import main
+from raftcoord.cli.shared import common
 from raftcoord.client import Client, Saga
 from raftcoord.commands import (
     AcquireLock,

@@ -12,7 +12,8 @@ from click import unstyle
 from click.testing import CliRunner
 
 from cluster.harness.waiting import wait_for
-from raftcoord.cli import common, main
+from raftcoord.cli import main
+from raftcoord.cli.shared import common
 from raftcoord.client import Client
 from raftcoord.client.transport.addresses import check_credential
 from raftcoord.local.data.layout import free_port

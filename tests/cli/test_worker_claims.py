@@ -7,7 +7,7 @@ import pytest
 
 from raftcoord.client import Saga, extensions
 from raftcoord.client.sagas.dispatch import MAX_CLAIMS
-from raftcoord.server.gateway.saga_runs import DELAYED_DEATHS, REPEATED_DEATHS, SPREAD_LEASES
+from raftcoord.server.runs.saga_runs import DELAYED_DEATHS, REPEATED_DEATHS, SPREAD_LEASES
 from tests.cli.workers import workers_in
 from tests.client.harness import InspectedCluster
 from tests.cluster.harness import wait_for

@@ -18,7 +18,7 @@ from raftcoord.client.rings.cache import RingCache
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.stream import Response
 from raftcoord.errors import NotFound
-from raftcoord.server.gateway.publishers import Publishers
+from raftcoord.server.gateway.watches.publishers import Publishers
 from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
 from tests.client.helpers import agree
 from tests.client.proxy import FaultyProxy

@@ -41,8 +41,8 @@ import pytest
 from raftcoord.client import AsyncClient, Client, LockLost, LockTimeout, Unavailable, core
 from raftcoord.client.transport.stream import Stream
 from raftcoord.client.transport.window import WINDOW_SIZE
-from raftcoord.coroutines import complete
 from raftcoord.errors import Malformed, OutcomeUnknown
+from raftcoord.shared.coroutines import complete
 from raftcoord.simple.retries import TransactionRetries
 from raftcoord.simple.server import Server
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from cluster.harness.waiting import wait_for
-from raftcoord import system
 from raftcoord.local.data.layout import free_port
+from raftcoord.shared import system
 from tests.cluster.own_nodes import NAMES, NodeProcess, OwnNodes, request
 from tests.released import LATEST, released_build
 

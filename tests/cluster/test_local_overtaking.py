@@ -14,7 +14,6 @@ from typing import Any
 
 import pytest
 
-from raftcoord import system
 from raftcoord.local.chaos import catching, overtaking
 from raftcoord.local.chaos.catching import Catcher
 from raftcoord.local.chaos.copies import Copy
@@ -25,6 +24,7 @@ from raftcoord.local.chaos.overtaking import Overtaker
 from raftcoord.local.chaos.run import ENOUGH_BY_CHANCE, gap_in_fencing_test
 from raftcoord.local.chaos.schedule import KINDS
 from raftcoord.local.processes import descendants
+from raftcoord.shared import system
 from tests.cluster.helpers import is_frozen
 from tests.platforms import require_linux
 

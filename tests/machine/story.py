@@ -47,13 +47,13 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.locks import ELECTION_PREFIX
 from raftcoord.errors import RaftcoordError
-from raftcoord.incremental import as_incremental, finish
 from raftcoord.machine import Applied, Machine, shown
 from raftcoord.machine.events import AlarmRaised, LockGranted, WaitEnded
 from raftcoord.machine.requests.idempotency import KeyRecord
 from raftcoord.machine.sessions import Session
 from raftcoord.machine.store.tables import LEVEL
 from raftcoord.machine.transactions import listing
+from raftcoord.shared.incremental import as_incremental, finish
 
 TERM = 1
 SHOWN = "election:"

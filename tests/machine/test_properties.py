@@ -8,9 +8,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from chaos.simulation.judges.models.log import Models
-from raftcoord.incremental import as_incremental, finish
 from raftcoord.machine import Machine, execution
 from raftcoord.machine.store.tables import Store
+from raftcoord.shared.incremental import as_incremental, finish
 from tests.machine.helpers import check_indexes, copy_of, packed
 from tests.machine.logs import Entry, LogMaker, make
 from tests.seeds import seeds

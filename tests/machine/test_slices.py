@@ -26,11 +26,11 @@ from raftcoord.commands import (
     encode,
 )
 from raftcoord.hashring import ALGORITHMS, HashRing, circle
-from raftcoord.incremental import finish
 from raftcoord.machine import Applied, Machine
 from raftcoord.machine.rings import points
 from raftcoord.machine.transactions import listing
 from raftcoord.machine.transactions.table import Selection
+from raftcoord.shared.incremental import finish
 from tests.machine.helpers import Driver, check_indexes, copy_of, packed
 from tests.machine.logs import LogMaker
 from tests.machine.slices_helpers import entry_of, pauses

@@ -70,7 +70,7 @@ def test_a_users_tests_pass_with_the_plugin(
 INTERRUPTED = """
 import _thread, os, sys, threading, time
 from concurrent.futures import Future
-from raftcoord.client.sagas.adapters import BlockingAdapter
+from raftcoord.client.work.adapters import BlockingAdapter
 from raftcoord.testing import MemoryCluster
 
 def interrupt_main_thread_when_it_waits():

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from raftcoord.system import LINUX
+from raftcoord.shared.system import LINUX
 
 PROCESSOR_TIME = "processor time"
 

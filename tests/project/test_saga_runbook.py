@@ -257,7 +257,7 @@ def test_a_step_that_hangs_after_its_commit_takes_effect_once(incident: Incident
 def test_a_step_that_keeps_hanging_is_undone_and_cannot_be_forgotten(
     incident: Incident, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftcoord.cli.saga_runs.FORGET_WAIT", 0.1)
+    monkeypatch.setattr("raftcoord.cli.transactions.saga_runs.FORGET_WAIT", 0.1)
     incident.inject("before-do-credit", "hang")
     incident.start()
     incident.await_hang()

@@ -15,4 +15,4 @@ def test_only_one_module_asks_for_the_platform() -> None:
         file for package in ("raftcoord", "cluster") for file in (ROOT / package).rglob("*.py")
     ]
     asking = [file for file in files if QUESTION.search(file.read_text(encoding="utf-8"))]
-    assert asking == [ROOT / "raftcoord/system.py"]
+    assert asking == [ROOT / "raftcoord/shared/system.py"]

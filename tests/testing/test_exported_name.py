@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from raftcoord.client import AsyncClient, Client, Misused
-from raftcoord.cluster_name import VARIABLE
 from raftcoord.errors import NotReady
+from raftcoord.shared.cluster_name import VARIABLE
 from raftcoord.simple import DistributedLock
 from raftcoord.testing import MemoryCluster
 from tests.project.runner import ROOT

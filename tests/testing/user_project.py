@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftcoord.cluster_name import VARIABLE
+from raftcoord.shared.cluster_name import VARIABLE
 from raftcoord.testing import MemoryCluster
 from tests.project.runner import ROOT
 

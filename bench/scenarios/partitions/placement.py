@@ -15,7 +15,7 @@ from typing import Final
 from bench.scenarios.partitions.cases import EXCESS, MOVED, NEEDLESS, UHASHRING, Sizes, Value
 from bench.scenarios.partitions.machine import RING, RingMachine
 from raftcoord.commands import JoinRing
-from raftcoord.incremental import finish
+from raftcoord.shared.incremental import finish
 
 WIDTH: Final = 16
 """Bytes of a position. All compared rings use MD5."""

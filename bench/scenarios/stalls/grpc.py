@@ -13,7 +13,7 @@ from bench.scenarios.stalls.routes import DAY, KEY, LARGEST_VALUE
 from bench.scenarios.stalls.run import Run
 from cluster.harness.grpc_client import Ended, GrpcClient, connected
 from raftcoord.commands import KeyBounds
-from raftcoord.server.gateway.watches import MAX_KEY_WATCHES
+from raftcoord.server.gateway.watches.feed import MAX_KEY_WATCHES
 from raftcoord.server.grpc.connection import MAX_HEADER_BYTES
 from raftcoord.server.grpc.limits import SHORT_CALLS
 from raftcoord.server.grpc.messages import encode

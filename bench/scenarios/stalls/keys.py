@@ -8,10 +8,10 @@ from bench.load.keys import VALUE, key
 from bench.scenarios.stalls.routes import COMMIT, DAY, LARGEST_VALUE, text
 from bench.scenarios.stalls.run import EITHER, Call, Run
 from raftcoord.commands import KeyBounds, SessionBounds, Span
-from raftcoord.incremental import batches
 from raftcoord.server.context import MAX_PAGE_SIZE
 from raftcoord.server.routes.etcd.results import MAX_KEYS
 from raftcoord.server.routes.keys.reads import MAX_PREVIEW
+from raftcoord.shared.incremental import batches
 
 COUNTS = (20_000, 200_000)
 WATCHERS = 2

@@ -12,7 +12,7 @@ from bench.errors import BenchError
 from bench.scenarios.stalls.run import Call, Run, TimedCluster
 from bench.scenarios.stalls.states import open_sessions
 from bench.scenarios.stalls.timed_node import IDLE_QUEUE
-from raftcoord.server.gateway.due_runs import MAX_VERSIONS
+from raftcoord.server.runs.due_runs import MAX_VERSIONS
 
 RUNS = 100_000
 CLAIMS = 500

@@ -31,8 +31,8 @@ def record_turns(file: Path, before: float) -> None:
 if __name__ == "__main__":
     from raftcoord.cli import main
     from raftcoord.consensus.raft import retention
-    from raftcoord.server.gateway import due_runs
     from raftcoord.server.gateway.gateway import Gateway
+    from raftcoord.server.runs import due_runs
 
     turns_file, open_gateway = Path(sys.argv.pop(1)), Gateway.open
 

@@ -14,7 +14,7 @@ import time
 from random import Random
 
 from chaos.nemesis.links import Pair, Rule
-from raftcoord import system
+from raftcoord.shared import system
 
 CHUNK = 1 << 16
 """Maximum bytes read at once."""

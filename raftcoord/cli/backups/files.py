@@ -17,7 +17,7 @@ from typing import BinaryIO, Final
 
 import click
 
-from raftcoord import system
+from raftcoord.shared import system
 
 STDIN: Final = 0
 STDOUT: Final = 1

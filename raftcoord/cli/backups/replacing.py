@@ -10,7 +10,7 @@ from itertools import count
 from pathlib import Path
 
 from raftcoord.cli.backups.sources import Source
-from raftcoord.cli.common import warn
+from raftcoord.cli.shared.common import warn
 from raftcoord.consensus.bootstrap import backups
 from raftcoord.errors import DataDamaged, DataMissing, RaftcoordError
 

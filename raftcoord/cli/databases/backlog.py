@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import click
 
-from raftcoord.cli.common import AS_JSON, duration, fail, getter, show, warn
 from raftcoord.cli.databases.base import CannotConnect
 from raftcoord.cli.databases.dsn import (
     FORMS,
@@ -13,6 +12,7 @@ from raftcoord.cli.databases.dsn import (
     exit_with,
     reject_extra_arguments,
 )
+from raftcoord.cli.shared.common import AS_JSON, duration, fail, getter, show, warn
 from raftcoord.errors import RaftcoordError
 
 TOO_OLD = 1

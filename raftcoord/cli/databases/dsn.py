@@ -8,9 +8,9 @@ from typing import NoReturn
 
 import click
 
-from raftcoord.cli.common import warn
 from raftcoord.cli.databases import urls
 from raftcoord.cli.databases.base import Database, invalid
+from raftcoord.cli.shared.common import warn
 
 NO_DATABASE = 69
 NO_PACKAGE = 64

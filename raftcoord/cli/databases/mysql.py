@@ -22,7 +22,7 @@ from pymysql.charset import charset_by_name
 
 from raftcoord.cli.databases import urls
 from raftcoord.cli.databases.base import CannotConnect, Database, invalid
-from raftcoord.inputs import BOOLEANS
+from raftcoord.shared.inputs import BOOLEANS
 
 FORM: Final = "mysql://user:password@host:port/database?option=value"
 TIMEOUTS: Final = {"connect_timeout": 10.0, "read_timeout": 45.0, "write_timeout": 45.0}

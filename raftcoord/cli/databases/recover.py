@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 
 import click
 
-from raftcoord.cli.common import AS_JSON, duration, getter, show, warn, with_client
 from raftcoord.cli.databases.base import CannotConnect, Database
 from raftcoord.cli.databases.dsn import FORMS, NO_DATABASE, database_of, reject_extra_arguments
 from raftcoord.cli.databases.following import FOLLOW_EVERY, RECONNECT, Findings, follow
+from raftcoord.cli.shared.common import AS_JSON, duration, getter, show, warn, with_client
 from raftcoord.client import Client
 from raftcoord.client.runtime import threads, waits
 from raftcoord.errors import RaftcoordError

@@ -6,10 +6,10 @@ import socket
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import combinations
 
-from raftcoord.cli.certs import LOCAL_HOSTS
+from raftcoord.cli.security.certs import LOCAL_HOSTS
 from raftcoord.errors import Malformed
-from raftcoord.inputs import NAME
 from raftcoord.server.addresses import normalize
+from raftcoord.shared.inputs import NAME
 
 _LABEL = re.compile(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?")
 _MAX_HOST_NAME = 253

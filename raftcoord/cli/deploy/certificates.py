@@ -11,10 +11,10 @@ from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from raftcoord.cli.certs import LOCAL_HOSTS
 from raftcoord.cli.deploy import texts
 from raftcoord.cli.deploy.addresses import refusal, require_no_other_id
 from raftcoord.cli.deploy.folder import Files, key_pairs, replacing, within
+from raftcoord.cli.security.certs import LOCAL_HOSTS
 from raftcoord.errors import ConfigInvalid
 from raftcoord.server.addresses import host_of, normalize
 from raftcoord.server.config.config import Config
@@ -22,7 +22,7 @@ from raftcoord.server.config.sections import TlsConfig
 from raftcoord.server.operations.certificates.loading import Certificates, strict_rejection
 
 if TYPE_CHECKING:
-    from raftcoord.cli.authority import Authority
+    from raftcoord.cli.security.authority import Authority
 
 Validity = tuple[datetime, datetime]
 
@@ -58,7 +58,7 @@ def require_clients_accept(files: TlsConfig, ca: Path) -> None:
 
 def present_names(folder: Path, config: Config) -> list[str]:
     """Return the host names and addresses in a node's certificate; none if it was deleted."""
-    from raftcoord.cli.authority import host_names
+    from raftcoord.cli.security.authority import host_names
 
     with suppress(FileNotFoundError):
         return host_names(Path(_tls_files(folder, config).cert).read_bytes())
@@ -114,7 +114,7 @@ def _client_files(
     folder: Path, authority: Authority, validity: Validity
 ) -> Iterator[tuple[str, bytes]]:
     """Yield new files for each pair that `certs init --client` has put into the folder."""
-    from raftcoord.cli.authority import client_identity
+    from raftcoord.cli.security.authority import client_identity
 
     for file in key_pairs(folder):
         if (identity := client_identity(file.read_bytes())) is not None:

@@ -19,10 +19,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from raftcoord import system
 from raftcoord.cli.deploy.addresses import refusal
-from raftcoord.cli.posix import sync_folder
+from raftcoord.cli.shared.posix import sync_folder
 from raftcoord.server.config.config import Config, load
+from raftcoord.shared import system
 
 Files = dict[str, bytes]
 """The content of each file, by its path in a folder."""

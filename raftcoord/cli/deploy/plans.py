@@ -7,16 +7,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from raftcoord import inputs
-from raftcoord.cli.certs import LOCAL_HOSTS, validity
-from raftcoord.cli.credential_files import is_operator_credential
 from raftcoord.cli.deploy import texts
 from raftcoord.cli.deploy.folder import Files, key_pairs, read_files, within
-from raftcoord.network import split_address
+from raftcoord.cli.security.certs import LOCAL_HOSTS, validity
+from raftcoord.cli.security.credential_files import is_operator_credential
+from raftcoord.shared import inputs
+from raftcoord.shared.network import split_address
 
 if TYPE_CHECKING:
-    from raftcoord.cli.authority import Authority
     from raftcoord.cli.deploy.restores import Restore
+    from raftcoord.cli.security.authority import Authority
 
 
 @dataclass(frozen=True)

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftcoord.cli.backups.hazards import ancestors, snapshot_hazards
+from raftcoord.cli.backups.snapshots import describe_contents, read_backup
 from raftcoord.cli.deploy import texts
 from raftcoord.cli.deploy.addresses import parse_name, refusal
-from raftcoord.cli.posix import require_posix
-from raftcoord.cli.snapshots import describe_contents, read_backup
+from raftcoord.cli.shared.posix import require_posix
 from raftcoord.machine.successor import Successor
 
 

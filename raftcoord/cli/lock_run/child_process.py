@@ -14,11 +14,11 @@ from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from types import FrameType
 
-from raftcoord.cli.common import warn
 from raftcoord.cli.lock_run.descendants import Descendants
 from raftcoord.cli.lock_run.terminal import JobControl, Terminal
 from raftcoord.cli.lock_run.watchdog import Watchdog
 from raftcoord.cli.lock_run.witness import BACKGROUND_IO
+from raftcoord.cli.shared.common import warn
 from raftcoord.client import Grant, extensions
 from raftcoord.client.runtime.clock import now
 

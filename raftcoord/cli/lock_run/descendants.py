@@ -24,9 +24,9 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from raftcoord import system
 from raftcoord.local import processes
 from raftcoord.local.processes import Identity
+from raftcoord.shared import system
 
 KILL_TIMEOUT = 5.0
 """Seconds to wait for killed processes. One that hangs in the kernel runs no more of its code."""

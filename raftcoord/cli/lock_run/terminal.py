@@ -29,9 +29,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from raftcoord.cli import INTERRUPTED
-from raftcoord.cli.common import warn
 from raftcoord.cli.lock_run.descendants import Descendants
 from raftcoord.cli.lock_run.witness import BACKGROUND_IO, KEY_NOTICE, Witness
+from raftcoord.cli.shared.common import warn
 from raftcoord.local import processes
 
 

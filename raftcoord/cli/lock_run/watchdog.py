@@ -29,7 +29,7 @@ from contextlib import suppress
 
 from raftcoord.cli.lock_run.descendants import Descendants
 from raftcoord.local.processes import Identity
-from raftcoord.system import SUSPEND_CLOCK
+from raftcoord.shared.system import SUSPEND_CLOCK
 
 CLOCK_INTERVAL = 0.1
 """Longest sleep of the timer in seconds. A timeout does not count the time of a system suspend."""

@@ -25,7 +25,7 @@ import signal
 from collections.abc import Iterator
 from contextlib import suppress
 
-from raftcoord import system
+from raftcoord.shared import system
 
 BACKGROUND_IO = (signal.SIGTTIN, signal.SIGTTOU)
 """The signals for a group that uses the terminal without being in the foreground."""

@@ -19,8 +19,8 @@ from typing import Final
 import click
 from click.core import ParameterSource
 
-from raftcoord.cli.common import CLIENT_NAME, NODES, duration, fail, tls_options, warn
 from raftcoord.cli.databases.recover import PREFIX
+from raftcoord.cli.shared.common import CLIENT_NAME, NODES, duration, fail, tls_options, warn
 from raftcoord.cli.worker import loading, output, relays, running
 from raftcoord.cli.worker.stopping import STEPS_INTERRUPTED, Stop
 from raftcoord.client import Saga

@@ -10,10 +10,10 @@ import time
 from contextlib import suppress
 from typing import Final, NoReturn
 
-from raftcoord.cli.common import warn
+from raftcoord.cli.shared.common import warn
 from raftcoord.cli.worker import output
 from raftcoord.client.runtime import threads, waits
-from raftcoord.system import hold_signals_during_forks
+from raftcoord.shared.system import hold_signals_during_forks
 
 ECHO: Final = 0.5
 """Seconds in which the same signal counts once. `timeout` sends it to its child and its group."""

@@ -6,7 +6,6 @@ import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, Unpack
 
-from raftcoord import arguments
 from raftcoord.client.aio.binding import LoopBinding
 from raftcoord.client.aio.locks import AsyncAcquirable, AsyncGrant
 from raftcoord.client.aio.watches import AsyncWatch
@@ -16,7 +15,8 @@ from raftcoord.client.options import Duration, LeadOptions, parse_lead_options
 from raftcoord.client.runtime.callables import check_callback, ensure_finished
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.watches import WatchStream
-from raftcoord.results import ElectionState
+from raftcoord.shared import arguments
+from raftcoord.shared.results import ElectionState
 
 T = TypeVar("T")
 

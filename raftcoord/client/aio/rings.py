@@ -31,7 +31,7 @@ from raftcoord.client.rings.tasks import PartitionTask
 from raftcoord.client.runtime.background import shielded
 from raftcoord.client.runtime.callables import check_callback, check_coroutine_function
 from raftcoord.client.runtime.handles import Handle
-from raftcoord.results import MemberState
+from raftcoord.shared.results import MemberState
 
 
 class AsyncMember(Handle):

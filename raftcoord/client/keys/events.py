@@ -6,12 +6,12 @@ import math
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote
 
-from raftcoord import arguments
 from raftcoord.client.keys.values import KeyChange, change_of, needing_keys, parse_integer
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.watches import RESYNC, EventSource
 from raftcoord.errors import RevisionForgotten
+from raftcoord.shared import arguments
 
 START: Final = "start"
 CURRENT: Final = "current"

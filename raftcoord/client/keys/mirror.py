@@ -8,12 +8,12 @@ from abc import abstractmethod
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from typing import Any
 
-from raftcoord import arguments
 from raftcoord.client.errors import Misused
 from raftcoord.client.keys.replica import Replica
 from raftcoord.client.keys.values import KeyChange
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.handles import Handle
+from raftcoord.shared import arguments
 
 OnChange = Callable[[list[KeyChange]], object]
 _log = logging.getLogger("raftcoord.client")

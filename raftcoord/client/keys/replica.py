@@ -14,7 +14,6 @@ from collections import deque
 from contextlib import nullcontext
 from operator import attrgetter
 
-from raftcoord import arguments
 from raftcoord.client.errors import Misused
 from raftcoord.client.keys.events import CURRENT, START, KeyEvent, KeyEvents
 from raftcoord.client.keys.store import list_at
@@ -26,6 +25,7 @@ from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.retries import Backoff, requested_delay
 from raftcoord.client.watches import RESYNC, size_of
 from raftcoord.errors import ClusterError, RaftcoordError, RevisionForgotten, UnknownVersion
+from raftcoord.shared import arguments
 
 STALE_AFTER = 5.0
 """Seconds without a confirmation after which a copy is stale. Nodes send one every 2 s."""

@@ -13,7 +13,6 @@ from copy import deepcopy
 from typing import Any, Final
 from urllib.parse import quote
 
-from raftcoord import arguments
 from raftcoord.client.guards import Guards, parse_guards
 from raftcoord.client.keys.ephemeral import EphemeralKeys, Notify
 from raftcoord.client.keys.values import (
@@ -33,6 +32,7 @@ from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.retries import Backoff
 from raftcoord.client.transport.window import Traffic
 from raftcoord.errors import Malformed, PreconditionFailed, RevisionForgotten, UnknownKey
+from raftcoord.shared import arguments
 
 PAGE_SIZE = 1_000
 DELETED_AT_ONCE = 4_096

@@ -12,7 +12,6 @@ import threading
 from typing import Any
 from weakref import WeakKeyDictionary, WeakValueDictionary, ref
 
-from raftcoord import arguments
 from raftcoord.client.errors import Misused
 from raftcoord.client.locks.askers import askers_of
 from raftcoord.client.locks.holds import Caller, Hold
@@ -20,6 +19,7 @@ from raftcoord.client.options import LockSpec
 from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.interpreter import Block, Stack, current_stack
 from raftcoord.errors import Malformed
+from raftcoord.shared import arguments
 
 MAX_NAME_BYTES = 100
 CLIENT_NAME = "RAFTCOORD_CLIENT_NAME"

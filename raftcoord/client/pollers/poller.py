@@ -7,7 +7,6 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Final, TypeVar, overload
 
-from raftcoord import arguments
 from raftcoord.client.aio.client import AsyncClient
 from raftcoord.client.options import TTL, Duration, parse_ttl
 from raftcoord.client.pollers.rounds import Function, PollerDatabase, Round, async_listed, listed
@@ -19,10 +18,11 @@ from raftcoord.client.runtime.callables import (
     is_asynchronous,
     is_coroutine_function,
 )
-from raftcoord.client.sagas import django_requests
-from raftcoord.client.sagas.adapters import adapter_for, check_work_options
 from raftcoord.client.sync.client import Client
+from raftcoord.client.work import django_requests
+from raftcoord.client.work.adapters import adapter_for, check_work_options
 from raftcoord.errors import Malformed
+from raftcoord.shared import arguments
 
 F = TypeVar("F", bound=Function)
 MAX_PAUSE: Final = 60.0

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 from uuid import UUID
 
-from raftcoord import arguments
 from raftcoord.client.errors import Misused
 from raftcoord.client.rings.tasks import BasePartition
+from raftcoord.shared import arguments
 
 PARTITIONS: Final = 256
 MAX_FENCE_NAME: Final = 256

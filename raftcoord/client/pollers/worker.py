@@ -18,9 +18,9 @@ from raftcoord.client.runtime.background import await_thread
 from raftcoord.client.runtime.callables import is_coroutine_function
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.failure_log import FailureLog, one_line
-from raftcoord.client.sagas import django_requests
-from raftcoord.client.sagas.adapters import BlockingAdapter, Event, Work
 from raftcoord.client.sagas.calls import Adapter
+from raftcoord.client.work import django_requests
+from raftcoord.client.work.adapters import BlockingAdapter, Event, Work
 
 TICK: Final = 0.1
 """Most seconds between two looks at `stop`, the schedule and the timeouts."""

@@ -15,7 +15,6 @@ from operator import index
 from typing import Any, Final
 from urllib.parse import quote
 
-from raftcoord import arguments
 from raftcoord.client.errors import Misused
 from raftcoord.client.rings.subscription import Subscription, Update
 from raftcoord.client.transport.cluster import ClusterConnection
@@ -27,8 +26,9 @@ from raftcoord.hashring.partitions import (
     PartitionRing,
     partition_of,
 )
-from raftcoord.incremental import finish
-from raftcoord.results import MemberState
+from raftcoord.shared import arguments
+from raftcoord.shared.incremental import finish
+from raftcoord.shared.results import MemberState
 
 CATCH_UP_TIMEOUT: Final = 2.0
 """Seconds to wait for the update with a known change before subscribing anew."""

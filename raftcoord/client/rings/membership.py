@@ -21,7 +21,6 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-from raftcoord import arguments
 from raftcoord.client.errors import Misused
 from raftcoord.client.leases import RENEWALS_PER_TTL, Lease, LeaseManager, send_keepalive
 from raftcoord.client.options import Duration, check_fields
@@ -34,6 +33,7 @@ from raftcoord.client.rings.serving import ServedRanges, View
 from raftcoord.client.runtime import exits
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import RaftcoordError, SessionGone, UnknownMember, UnknownSession
+from raftcoord.shared import arguments
 
 RETRY_DELAY: Final = 1.0
 """Seconds before a failed request or callback is retried."""

@@ -14,8 +14,8 @@ import string
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from typing import Any, Final, Literal, TypeVar
 
-from raftcoord.arguments import WrongType, name
 from raftcoord.errors import Malformed
+from raftcoord.shared.arguments import WrongType, name
 
 T = TypeVar("T")
 IfLocked = Literal["wait", "skip", "raise"]

@@ -2,7 +2,7 @@
 
 import time
 
-from raftcoord.system import SUSPEND_CLOCK
+from raftcoord.shared.system import SUSPEND_CLOCK
 
 
 def now() -> float:

@@ -10,8 +10,8 @@ from typing import Final
 from aiohttp import TCPConnector
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from raftcoord.resolver import Resolver, for_aiohttp
-from raftcoord.system import NO_SUCH_NAME
+from raftcoord.shared.resolver import Resolver, for_aiohttp
+from raftcoord.shared.system import NO_SUCH_NAME
 
 ANSWER_TIMEOUT: Final = 0.25
 """Seconds to wait for the name server if an earlier answer can stand in. An attempt to connect may

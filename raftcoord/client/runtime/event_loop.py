@@ -62,7 +62,7 @@ class _Loop(asyncio.SelectorEventLoop):
     async def getaddrinfo(self, host: Any, port: Any, *, flags: int = 0, **options: Any) -> Any:
         """Parse an IPv6 address with a zone, for which asyncio would use its default executor.
 
-        Host names never come here; see `raftcoord.resolver`.
+        Host names never come here; see `raftcoord.shared.resolver`.
         """
         return socket.getaddrinfo(host, port, flags=flags | socket.AI_NUMERICHOST, **options)
 

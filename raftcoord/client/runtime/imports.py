@@ -12,7 +12,7 @@ from importlib import import_module
 from types import ModuleType
 from typing import Final
 
-from raftcoord import system
+from raftcoord.shared import system
 
 _LOADED_ON_FIRST_USE: Final = (
     "concurrent.futures.thread",  # asyncio's default executor

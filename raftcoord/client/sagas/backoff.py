@@ -19,8 +19,8 @@ from typing import Any, NamedTuple
 
 from raftcoord.client.runtime import jitter
 from raftcoord.client.runtime.clock import now
-from raftcoord.saga_backoff import MAX_BACKOFF, MIN_BACKOFF, interval_after
-from raftcoord.saga_hooks import (
+from raftcoord.shared.saga_backoff import MAX_BACKOFF, MIN_BACKOFF, interval_after
+from raftcoord.shared.saga_hooks import (
     UNKNOWN_STEP_DELAY,
     calls_function,
     is_hook,

@@ -8,10 +8,10 @@ from typing import Any, NamedTuple
 
 from raftcoord.client.runtime.callables import is_coroutine_function
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.sagas.adapters import AsyncAdapter, BlockingAdapter, StepFunction
 from raftcoord.client.sagas.functions import SagaStep, StepRefused
 from raftcoord.client.sagas.messages import Message
-from raftcoord.saga_hooks import is_hook
+from raftcoord.client.work.adapters import AsyncAdapter, BlockingAdapter, StepFunction
+from raftcoord.shared.saga_hooks import is_hook
 
 Around = Callable[[Message], AbstractContextManager[object]]
 Adapter = BlockingAdapter | AsyncAdapter

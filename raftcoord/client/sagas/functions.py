@@ -6,11 +6,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from raftcoord import arguments
 from raftcoord.client.runtime.callables import check_callback, display_name
-from raftcoord.client.sagas.adapters import StepFunction
 from raftcoord.client.sagas.messages import Message
+from raftcoord.client.work.adapters import StepFunction
 from raftcoord.errors import Malformed
+from raftcoord.shared import arguments
 
 if TYPE_CHECKING:
     from raftcoord.client.sync.client import Client

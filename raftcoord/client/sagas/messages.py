@@ -9,10 +9,10 @@ from typing import Any, Final, Literal, Protocol, cast
 
 import msgspec
 
-from raftcoord import arguments
 from raftcoord.client.errors import InvalidMessage
 from raftcoord.client.options import Duration
 from raftcoord.errors import Malformed
+from raftcoord.shared import arguments
 
 MIN_SECRET: Final = 16
 """Bytes of the shortest secret that a node accepts."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar, Unpack
 
-from raftcoord import arguments
 from raftcoord.client.core import Core, Forkable
 from raftcoord.client.json_values import check_value
 from raftcoord.client.locks import elections
@@ -15,7 +14,8 @@ from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.sync.locks import Acquirable, Grant
 from raftcoord.client.sync.watches import Watch
 from raftcoord.client.watches import WatchStream
-from raftcoord.results import ElectionState
+from raftcoord.shared import arguments
+from raftcoord.shared.results import ElectionState
 
 T = TypeVar("T")
 

@@ -32,7 +32,7 @@ from raftcoord.client.runtime import threads, waits
 from raftcoord.client.runtime.callables import check_callback, check_function, ensure_finished
 from raftcoord.client.runtime.handles import Handle
 from raftcoord.hashring.partitions import PartitionId
-from raftcoord.results import MemberState
+from raftcoord.shared.results import MemberState
 
 _log = logging.getLogger("raftcoord.client")
 

@@ -9,9 +9,9 @@ from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from raftcoord import arguments
 from raftcoord.client.transport.node_lists import split_nodes
 from raftcoord.errors import Malformed
+from raftcoord.shared import arguments
 
 PORT = 8080
 NODES = "RAFTCOORD_NODES"

@@ -43,7 +43,6 @@ from raftcoord.client.transport.stream import (
 )
 from raftcoord.client.transport.terms import ReportedTerm
 from raftcoord.client.transport.window import WINDOW_SIZE, Admission, Traffic, Window
-from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import (
     ClusterError,
     Forbidden,
@@ -53,6 +52,7 @@ from raftcoord.errors import (
     RaftcoordError,
     Unauthenticated,
 )
+from raftcoord.shared.cluster_name import ClusterName
 
 if TYPE_CHECKING:
     import aiohttp

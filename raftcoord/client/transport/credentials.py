@@ -21,12 +21,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from raftcoord import arguments, inputs
 from raftcoord.client.errors import Misused
 from raftcoord.client.runtime import threads
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.addresses import CREDENTIAL, check_credential
 from raftcoord.errors import Malformed
+from raftcoord.shared import arguments, inputs
 
 CREDENTIAL_FILE: Final = "RAFTCOORD_CREDENTIAL_FILE"
 """Environment variable with the path of the default credential, unless `CREDENTIAL` is set."""

@@ -33,7 +33,6 @@ from raftcoord.client.transport.stream import (
     Stream,
     error_of,
 )
-from raftcoord.cluster_name import ClusterName, descends_from
 from raftcoord.errors import (
     Malformed,
     MethodNotAllowed,
@@ -42,6 +41,7 @@ from raftcoord.errors import (
     Unauthenticated,
     rest_wanted,
 )
+from raftcoord.shared.cluster_name import ClusterName, descends_from
 
 HANDSHAKE_TIMEOUT: Final = 2.0
 """Seconds after which plain HTTP is tried beside a WebSocket handshake, which some proxies never

@@ -28,9 +28,9 @@ from raftcoord.client.transport.stream import (
     OnPartial,
     Response,
 )
-from raftcoord.cluster_name import HEADER, OTHER_CLUSTER
 from raftcoord.errors import LONGEST_REST
-from raftcoord.network import retry_after
+from raftcoord.shared.cluster_name import HEADER, OTHER_CLUSTER
+from raftcoord.shared.network import retry_after
 
 RESPONSE_TIMEOUT: Final = 10.0
 """Seconds allowed for a response, in addition to the request's `wait`."""

@@ -32,7 +32,6 @@ from raftcoord.client.transport.stream import CONNECT_TIMEOUT, MAX_IN_FLIGHT, No
 from raftcoord.client.transport.stuck_requests import close_when_stuck
 from raftcoord.client.transport.terms import ReportedTerm
 from raftcoord.client.transport.watch_nodes import WatchNodes
-from raftcoord.cluster_name import ClusterName
 from raftcoord.errors import (
     Forbidden,
     LimitReached,
@@ -42,6 +41,7 @@ from raftcoord.errors import (
     RateLimited,
     Unauthenticated,
 )
+from raftcoord.shared.cluster_name import ClusterName
 
 if TYPE_CHECKING:
     import aiohttp

@@ -12,7 +12,7 @@ import bisect
 
 import msgspec
 
-from raftcoord.network import split_address
+from raftcoord.shared.network import split_address
 
 
 class Member(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):

@@ -9,12 +9,12 @@ import asyncio
 import ssl
 from typing import Any, Protocol, cast
 
-from raftcoord import system
 from raftcoord.consensus.rules.identity import IDENTIFIED
 from raftcoord.consensus.transport.frames import BadFrame, FrameReader, FrameWriter
 from raftcoord.consensus.transport.handshake import BOUND, Handshake, Refused
 from raftcoord.consensus.transport.peers import peer_node
 from raftcoord.consensus.transport.tls import TlsLayer
+from raftcoord.shared import system
 
 # TCP keepalive: idle seconds before the first probe, seconds between probes, and number of probes.
 # Raft's own timeouts detect a dead peer much earlier.

@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 
 from raftcoord.consensus.transport.connection import PeerConnection
 from raftcoord.consensus.transport.peers import PeerAddress, is_ip
-from raftcoord.resolver import Resolver
+from raftcoord.shared.resolver import Resolver
 
 MIN_BACKOFF = 0.02
 MAX_BACKOFF = 1.0

@@ -7,7 +7,7 @@ from functools import lru_cache
 
 from pysyncobj.node import Node
 
-from raftcoord.network import split_address
+from raftcoord.shared.network import split_address
 
 
 @dataclass(frozen=True)

@@ -25,7 +25,7 @@ from contextlib import (
 from functools import wraps
 from typing import Any, ParamSpec, Self, TypeVar
 
-from raftcoord.coroutines import complete
+from raftcoord.shared.coroutines import complete
 
 __all__ = ["awaitable", "complete", "entered", "scope"]
 

@@ -13,7 +13,6 @@ from typing import Any, Final, Unpack
 
 import msgspec
 
-from raftcoord import arguments
 from raftcoord.client.json_values import check_value, reject_changes
 from raftcoord.client.options import (
     DeliveryOptions,
@@ -30,6 +29,7 @@ from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.operations.driver import Driver, Outgoing
 from raftcoord.errors import Malformed
+from raftcoord.shared import arguments
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import body_of
 from raftcoord.validation.callback_urls import InvalidUrl, parse

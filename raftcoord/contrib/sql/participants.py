@@ -9,7 +9,6 @@ from contextlib import nullcontext
 from importlib import import_module
 from typing import Any
 
-from raftcoord import arguments
 from raftcoord.client import InvalidMessage, Message, Misused, receive
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.callables import check_callback, display_name
@@ -18,6 +17,7 @@ from raftcoord.contrib.sql.orms.wrappers import is_django
 from raftcoord.contrib.sql.responses import StepResponse
 from raftcoord.contrib.sql.sources import async_connected, wrong_kind
 from raftcoord.contrib.sql.steps import Step, async_step, refusing, step
+from raftcoord.shared import arguments
 
 Work = Callable[[Any, Step], Any]
 View = Callable[..., Any]

@@ -12,7 +12,6 @@ from datetime import timedelta
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
-from raftcoord import arguments
 from raftcoord.client import Client, Misused
 from raftcoord.client.extensions import request
 from raftcoord.client.options import Duration
@@ -29,6 +28,7 @@ from raftcoord.contrib.sql.operations.parts import (
 from raftcoord.contrib.sql.operations.portable import Portable
 from raftcoord.contrib.sql.two_phase.stages import acknowledge, acknowledge_abort
 from raftcoord.errors import Forbidden, Forgotten, OutcomeLost, UnknownTransaction
+from raftcoord.shared import arguments
 
 ORPHAN_AGE: Final = timedelta(minutes=5)
 """Age at which a part of another cluster with this cluster's name is reported. If that cluster

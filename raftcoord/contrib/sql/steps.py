@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, Final, NoReturn
 
-from raftcoord import arguments
 from raftcoord.client import Message, Misused, StepRefused
 from raftcoord.client.json_values import warn_of_result
 from raftcoord.client.sagas import refusals
@@ -23,7 +22,8 @@ from raftcoord.contrib.sql.orms.sessions import Sessions
 from raftcoord.contrib.sql.orms.state import check_autocommit, savepoint, transaction
 from raftcoord.contrib.sql.outbox import as_stored, to_json_value
 from raftcoord.contrib.sql.responses import StepResponse
-from raftcoord.saga_hooks import is_hook
+from raftcoord.shared import arguments
+from raftcoord.shared.saga_hooks import is_hook
 
 _TRANSITIONS: Final = {
     ("do", "new"): ("done", True),

@@ -2,12 +2,12 @@
 
 from typing import Any, Final
 
-from raftcoord import arguments
 from raftcoord.client.runtime import imports
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.errors import Malformed
+from raftcoord.shared import arguments
 
 _PACKAGES: Final = {
     "postgresql": "postgres",

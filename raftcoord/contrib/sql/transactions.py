@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 from uuid import UUID
 
-from raftcoord import arguments
 from raftcoord.client import AsyncClient, Client
 from raftcoord.client.guards import Guard
 from raftcoord.client.options import TTL, Duration
@@ -18,6 +17,7 @@ from raftcoord.contrib.sql.two_phase import joined, whole
 from raftcoord.contrib.sql.two_phase.failures import Failures
 from raftcoord.contrib.sql.two_phase.keys import Key
 from raftcoord.contrib.sql.two_phase.stages import TIMEOUT, Begun
+from raftcoord.shared import arguments
 
 __all__ = ["TIMEOUT", "Begun", "Damaged", "async_transaction", "branch", "transaction"]
 

@@ -23,12 +23,12 @@ from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 from random import Random
 
-from raftcoord import system
 from raftcoord.local.chaos.copies import Copy, by_pid
 from raftcoord.local.chaos.families import Families, family_of
 from raftcoord.local.chaos.leases import Lease, read_leases, read_sessions
 from raftcoord.local.chaos.observer import POLL_INTERVAL, Observer
 from raftcoord.local.processes import Identity, is_blocked
+from raftcoord.shared import system
 
 IN_FLIGHT = 0.25
 """Seconds allowed for a request that is under way, and for the error of a lease's expiry time."""

@@ -22,7 +22,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from raftcoord.local.processes import PYTHON, SOURCE, Identity, descendants
-from raftcoord.system import LINUX
+from raftcoord.shared.system import LINUX
 
 PR_SET_CHILD_SUBREAPER = 36
 NOT_EXECUTABLE, NOT_FOUND = 126, 127

@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from raftcoord import system
 from raftcoord.local.errors import ClusterError
+from raftcoord.shared import system
 
 HOST = "127.0.0.1"
 PEER_OFFSET = 10_000

@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from raftcoord.inputs import parse_toml
 from raftcoord.local.errors import ClusterError
+from raftcoord.shared.inputs import parse_toml
 
 Table = dict[str, Any]
 

@@ -21,8 +21,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Literal
 
-from raftcoord import system
 from raftcoord.local.errors import ClusterError
+from raftcoord.shared import system
 
 Stage = Literal["new", "begun", "made", "joining"]
 STAGES: tuple[Stage, ...] = ("new", "begun", "made", "joining")

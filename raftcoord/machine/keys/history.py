@@ -26,12 +26,12 @@ from raftcoord.commands import (
     Span,
 )
 from raftcoord.errors import RevisionForgotten
-from raftcoord.incremental import Incremental
 from raftcoord.machine.budget import HISTORY, Budget
 from raftcoord.machine.keys.records import DISCARDED, KeyChange, Packed
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import PackedTable, Store
+from raftcoord.shared.incremental import Incremental
 
 TABLE: Final = "key-history"
 VERSION: Final = "key-version"

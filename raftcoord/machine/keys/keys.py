@@ -34,7 +34,6 @@ from raftcoord.errors import (
     UnknownKey,
     UnknownVersion,
 )
-from raftcoord.incremental import Incremental
 from raftcoord.machine.budget import Budget
 from raftcoord.machine.events import Collection
 from raftcoord.machine.keys.conditions import Plan
@@ -46,6 +45,7 @@ from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import PackedTable, Store
 from raftcoord.machine.transactions.guards import Guards
+from raftcoord.shared.incremental import Incremental
 
 KEYS: Final = Collection("keys", has_names=True)
 """Keys have no events in the change feed; their watches read the `history`."""

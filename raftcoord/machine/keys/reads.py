@@ -9,9 +9,9 @@ The functions take the machine and not its keys, because a snapshot may replace 
 from typing import Final, NamedTuple, Protocol
 
 from raftcoord.commands import Span
-from raftcoord.incremental import Incremental
 from raftcoord.machine.keys.keys import KeyStore
 from raftcoord.machine.keys.records import NO_ENTRY, Packed
+from raftcoord.shared.incremental import Incremental
 
 ROWS_PER_YIELD: Final = 1_024
 ALL: Final = 1 << 62

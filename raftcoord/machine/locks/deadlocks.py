@@ -18,10 +18,10 @@ from typing import Any, Final
 
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Deadlock, LimitReached
-from raftcoord.incremental import Incremental
 from raftcoord.machine.locks.options import WHOLE
 from raftcoord.machine.locks.queue import RESERVED_NAMES_END, Holder, Lock
 from raftcoord.machine.locks.scheduler import LockScheduler
+from raftcoord.shared.incremental import Incremental
 
 MAX_EDGES: Final = 10_000
 """Edges followed per search, which takes some ten milliseconds."""

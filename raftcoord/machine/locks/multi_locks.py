@@ -16,7 +16,6 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LockHeld, Malformed, RaftcoordError
-from raftcoord.incremental import Incremental
 from raftcoord.machine.locks import errors
 from raftcoord.machine.locks.locks import Locks, check_ttl, request_of
 from raftcoord.machine.locks.options import LockOptions, parse_options
@@ -24,6 +23,7 @@ from raftcoord.machine.locks.queue import Holder, Waiter, WaitingRequest
 from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Store
+from raftcoord.shared.incremental import Incremental
 
 
 class MultiLocks(Resource):

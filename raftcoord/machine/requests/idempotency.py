@@ -45,7 +45,6 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.commands.versions import BUDGETED, KEY_BUCKETS
 from raftcoord.errors import KeyReused, LimitReached, RaftcoordError
-from raftcoord.incremental import Incremental, as_incremental
 from raftcoord.machine.budget import Budget
 from raftcoord.machine.events import RequestId
 from raftcoord.machine.requests.lanes import Lanes, Position, lane_owner, qualified
@@ -53,6 +52,7 @@ from raftcoord.machine.resource import Handler, Resource, then
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.tables import PackedTable, Record, Savepoint, Store
+from raftcoord.shared.incremental import Incremental, as_incremental
 
 Replay = Callable[[Any, Envelope, tuple[RequestId, ...]], Reply]
 """Updates a stored reply for a new attempt, given the earlier ones. Raises if its grant has

@@ -15,7 +15,7 @@ from typing import Final
 from zlib import crc32
 
 from raftcoord.hashring import position
-from raftcoord.incremental import Incremental
+from raftcoord.shared.incremental import Incremental
 
 NO_MARK: Final = 0
 MOVES_PER_YIELD: Final = 512

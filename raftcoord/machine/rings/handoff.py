@@ -24,7 +24,6 @@ from msgspec.structs import replace
 from raftcoord.commands.versions import PARTITION_GUARDS
 from raftcoord.hashring import HashRing, moved_incrementally, owned
 from raftcoord.hashring.partitions import PartitionRing
-from raftcoord.incremental import Incremental
 from raftcoord.machine.rings.former_tokens import FormerTokens, Loss
 from raftcoord.machine.rings.records import Member
 from raftcoord.machine.rings.segments import (
@@ -37,6 +36,7 @@ from raftcoord.machine.rings.segments import (
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.tables import Record, Store, Table
+from raftcoord.shared.incremental import Incremental
 
 
 class Incarnation(Record, frozen=True):

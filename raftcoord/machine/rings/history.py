@@ -11,8 +11,8 @@ from raftcoord.commands.refusals import refuse
 from raftcoord.errors import HashChanged, UnknownVersion, VersionForgotten
 from raftcoord.hashring import HashRing
 from raftcoord.hashring.partitions import Dealt, PartitionRing, Partitions
-from raftcoord.incremental import Incremental
 from raftcoord.machine.rings.records import Change, Member, MemberView, Ring, RingView, Settings
+from raftcoord.shared.incremental import Incremental
 
 
 class RingVersion(NamedTuple):

@@ -10,12 +10,12 @@ from struct import pack, unpack
 from typing import Final
 
 from raftcoord.hashring.partitions import Dealt, PartitionId, Partitions, partition_ids, point_of
-from raftcoord.incremental import Incremental
 from raftcoord.machine.rings.dealing import NO_MARK, deal
 from raftcoord.machine.rings.history import active_members
 from raftcoord.machine.rings.records import Member
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.tables import Record, Store, Table
+from raftcoord.shared.incremental import Incremental
 
 # The server reaches hash rings only through the state machine.
 __all__ = ["Dealt", "Layout", "Layouts", "PartitionId", "Partitions", "partition_ids", "point_of"]

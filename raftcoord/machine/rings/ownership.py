@@ -12,10 +12,10 @@ from typing import NamedTuple, Self
 
 from raftcoord.hashring import HashRing, moved_incrementally, owned_incrementally
 from raftcoord.hashring.partitions import partition_ids
-from raftcoord.incremental import Incremental, batches
 from raftcoord.machine.rings.reads import RingReads
 from raftcoord.machine.rings.records import Member
 from raftcoord.machine.rings.segments import BUCKETS, NO_OWNER, Segments
+from raftcoord.shared.incremental import Incremental, batches
 
 BUCKETS_PER_YIELD = 32
 

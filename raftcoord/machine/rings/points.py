@@ -12,9 +12,9 @@ from weakref import WeakValueDictionary
 from raftcoord.commands import RingBounds, TransactionBounds, bounds
 from raftcoord.hashring import HashRing, position
 from raftcoord.hashring.partitions import Dealt, PartitionRing
-from raftcoord.incremental import Incremental, Shared, as_incremental
 from raftcoord.machine.rings.history import active_members
 from raftcoord.machine.rings.records import Member, Ring
+from raftcoord.shared.incremental import Incremental, Shared, as_incremental
 
 POINT_BYTES = 80
 """Memory of a point, without the id of its member."""

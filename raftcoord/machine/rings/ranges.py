@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from raftcoord.hashring import Move
-from raftcoord.incremental import Incremental
+from raftcoord.shared.incremental import Incremental
 
 Range = tuple[Any, ...]
 """First position, last position, and any fields that describe the owner."""

@@ -24,7 +24,6 @@ from raftcoord.hashring import (
     owned_incrementally,
 )
 from raftcoord.hashring.partitions import Dealt, PartitionId, find_partition, point_of
-from raftcoord.incremental import Incremental, Shared, finish
 from raftcoord.machine.rings.handoff import Handoff, Incarnation
 from raftcoord.machine.rings.history import (
     RingVersion,
@@ -51,6 +50,7 @@ from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.payers import Payers
 from raftcoord.machine.store.tables import Store, Table
+from raftcoord.shared.incremental import Incremental, Shared, finish
 
 FEW_KEYS = 64
 """Keys up to which a lookup reads their segments at once, instead of copying all segments."""

@@ -7,9 +7,9 @@ from msgspec import Struct
 from raftcoord.commands import Meta
 from raftcoord.hashring import ALGORITHMS, Algorithm
 from raftcoord.hashring.partitions import KEY_ALGORITHM, PARTITIONS_HASH, Dealt, Partitions
-from raftcoord.incremental import Incremental
 from raftcoord.machine.rings.ranges import Ranges, Shares
 from raftcoord.machine.store.tables import Record
+from raftcoord.shared.incremental import Incremental
 
 
 class Settings(Record, frozen=True):

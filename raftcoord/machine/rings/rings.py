@@ -37,7 +37,6 @@ from raftcoord.errors import (
 )
 from raftcoord.hashring import DEFAULT_VIRTUAL_NODES
 from raftcoord.hashring.partitions import Partitions
-from raftcoord.incremental import Incremental, finish
 from raftcoord.machine.events import Collection
 from raftcoord.machine.resource import Gauge, Resource, handles
 from raftcoord.machine.rings.handoff import MemberChange
@@ -53,6 +52,7 @@ from raftcoord.machine.rings.restored import RestoredRings
 from raftcoord.machine.rings.settings import member_points, parse_settings, resets_handoff
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Store
+from raftcoord.shared.incremental import Incremental, finish
 
 _encode = Encoder().encode
 

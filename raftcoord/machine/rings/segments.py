@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from raftcoord.hashring import Span
-from raftcoord.incremental import Incremental
+from raftcoord.shared.incremental import Incremental
 
 BUCKETS = 1 << 12
 CROWDED = 512

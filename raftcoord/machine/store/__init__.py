@@ -12,6 +12,6 @@ To charge a new table to the memory budget:
    the cost with a case in `tests/machine/store/test_accounts.py`. Let it name the identity that
    pays, and add a row to `tests/server/test_shared_limits.py`.
 2. Mark the commands that delete its rows `essential`, so that they work at the limit.
-3. For a limit and an alert of its own, add the feature to `LIMITS` in `raftcoord.kinds`, and as
-   `feature.NAME` to the console's texts.
+3. For a limit and an alert of its own, add the feature to `LIMITS` in `raftcoord.shared.kinds`,
+   and as `feature.NAME` to the console's texts.
 """

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator
 from heapq import heapify, heappop, heappush
 from typing import Any, NamedTuple
 
-from raftcoord.incremental import Incremental
 from raftcoord.machine.store.rows import PER_YIELD, clear_incrementally
 from raftcoord.machine.store.tables import Store, Survival
+from raftcoord.shared.incremental import Incremental
 
 Key = tuple[str, int | str]
 Entry = tuple[int, int, Key]

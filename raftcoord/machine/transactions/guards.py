@@ -23,13 +23,13 @@ from raftcoord.commands import (
 )
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import GuardFailed, Malformed
-from raftcoord.incremental import Incremental
 from raftcoord.machine.locks.locks import Locks
 from raftcoord.machine.resource import Handler, then
 from raftcoord.machine.rings.rings import Rings
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.tables import Table
 from raftcoord.machine.transactions.records import Transaction
+from raftcoord.shared.incremental import Incremental
 
 MAX_LISTED = 10
 """Holders of a lock listed in an error."""

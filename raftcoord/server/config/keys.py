@@ -6,10 +6,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from raftcoord.inputs import BOOLEANS, NAME, parse_duration, parse_size, unquoted
-from raftcoord.network import split_address
 from raftcoord.server.addresses import normalize
 from raftcoord.server.saga_callbacks import urls
+from raftcoord.shared.inputs import BOOLEANS, NAME, parse_duration, parse_size, unquoted
+from raftcoord.shared.network import split_address
 from raftcoord.validation import callback_urls
 
 Kind = Literal[

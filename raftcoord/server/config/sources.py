@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from raftcoord.errors import ConfigInvalid
-from raftcoord.inputs import parse_toml
 from raftcoord.server.config.keys import LISTS, TEXTS, Key, address_problem, name_problem
 from raftcoord.server.config.sections import KEYS
+from raftcoord.shared.inputs import parse_toml
 
 PREFIX = "RAFTCOORD_"
 

@@ -17,7 +17,6 @@ from aiohttp import StreamReader
 from aiohttp.web import BaseRequest, Server, StreamResponse
 from multidict import CIMultiDict
 
-from raftcoord import system
 from raftcoord.errors import Malformed, RaftcoordError
 from raftcoord.server.addresses import peer_address
 from raftcoord.server.connections.binding import Handler
@@ -28,6 +27,7 @@ from raftcoord.server.flow.turn_queue import TurnQueue
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import CLOSE, Response, SerializedResponse, serialize
+from raftcoord.shared import system
 
 _log = logging.getLogger("raftcoord.door")
 

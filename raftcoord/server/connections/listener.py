@@ -23,7 +23,7 @@ from raftcoord.errors import CannotListen, PortReserved
 from raftcoord.server.connections.admission import SPARE
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.flow.handshakes import HandshakeQueue
-from raftcoord.system import PEER_HAS_CLOSED
+from raftcoord.shared.system import PEER_HAS_CLOSED
 
 HANDSHAKE_TIMEOUT: Final = 5.0
 """Seconds allowed for the client's hello, for the rest of the handshake, and for the shutdown."""

@@ -12,8 +12,6 @@ from typing import cast
 
 from aiohttp.web import BaseRequest, RequestHandler, Server, StreamResponse
 
-from raftcoord import arguments
-from raftcoord.cluster_name import HEADER, OTHER_CLUSTER
 from raftcoord.errors import Forbidden, LimitReached, RaftcoordError
 from raftcoord.server.connections.admission import Admission
 from raftcoord.server.connections.binding import is_tested
@@ -36,6 +34,8 @@ from raftcoord.server.handling.response import (
     is_large,
 )
 from raftcoord.server.handling.streaming import ChunkStream, EventStream, FileStream
+from raftcoord.shared import arguments
+from raftcoord.shared.cluster_name import HEADER, OTHER_CLUSTER
 
 INPUTS_PER_TURN = 512
 """Reads that a turn parses, and requests of streams. The loop reads all sockets before it runs its

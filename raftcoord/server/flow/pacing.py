@@ -11,8 +11,8 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TypeVar
 
-from raftcoord.incremental import Incremental
 from raftcoord.server.collector import paused
+from raftcoord.shared.incremental import Incremental
 
 BUDGET = 0.005
 """Seconds after which a turn starts no further step."""

@@ -11,9 +11,7 @@
 - `handoff_ages`: how long ring members have owed a handoff.
 - `saga_runs`: when the runs of a `Saga` last advanced.
 - `read_batcher`: linearizable and stale reads.
-- `watches`, `key_watches`, `cursors`: subscriptions to the change feed and to keys.
-- `shared_changes`: large changes of keys, encoded once for all their watchers.
-- `publishers`: watches that are sent a state and then its changes, computed once for all.
+- `watches`: subscriptions to the change feed, to keys and to rings.
 - `request_ids`: client-supplied request ids and trace contexts.
 
 A "turn" is one run of consensus on the event loop; requests that arrive between two turns are sent

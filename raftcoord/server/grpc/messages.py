@@ -14,12 +14,12 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError
 
 from raftcoord.errors import Malformed
-from raftcoord.incremental import Incremental
 from raftcoord.server.handling.response import Pieces
 from raftcoord.server.routes.etcd.encoding import Body, Encoding
 from raftcoord.server.routes.etcd.requests import MAX_PARTS
 from raftcoord.server.routes.etcd.wire import too_many_operations
 from raftcoord.server.routes.keys.values import YieldMeter
+from raftcoord.shared.incremental import Incremental
 
 _DEFINITIONS: Final = {
     "Empty": "",

@@ -19,10 +19,10 @@ from aiohttp.web import BaseRequest, StreamResponse
 from msgspec import Struct
 
 from raftcoord.errors import RaftcoordError
-from raftcoord.incremental import Incremental, batches
 from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.handling.encoded import to_json, to_msgpack
 from raftcoord.server.handling.media import Headers, wants_msgpack
+from raftcoord.shared.incremental import Incremental, batches
 
 JSON = b"application/json"
 PROBLEM = b"application/problem+json"

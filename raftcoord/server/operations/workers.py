@@ -18,13 +18,13 @@ from typing import Any, Final
 import msgspec
 
 from raftcoord.commands import Need, name_of_key, transaction_need
-from raftcoord.incremental import Incremental
 from raftcoord.machine.sessions import Session
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.health.backlog import poller_status
 from raftcoord.server.operations.telemetry.pollers import plausible_count
-from raftcoord.server.saga_names import FORGETTING, MARKER
+from raftcoord.server.runs.saga_names import FORGETTING, MARKER
 from raftcoord.server.schemas import workers as schemas
+from raftcoord.shared.incremental import Incremental
 
 SESSIONS_PER_STEP: Final = 200
 LISTED_RUNS: Final = 20

@@ -8,8 +8,6 @@ from msgspec import defstruct
 
 from raftcoord.commands import BUDGETED, BudgetBounds, BudgetSet, Command, Need, SetBudget
 from raftcoord.errors import Malformed
-from raftcoord.inputs import parse_size
-from raftcoord.kinds import LIMITS, Kind
 from raftcoord.machine.budget import HISTORY, MEMORY, NAMES
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.requests.lanes import lane_owner
@@ -28,6 +26,8 @@ from raftcoord.server.operations.health.shares import may_name
 from raftcoord.server.operations.health_problems import report
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import budget as schemas
+from raftcoord.shared.inputs import parse_size
+from raftcoord.shared.kinds import LIMITS, Kind
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import Fields
 from raftcoord.validation.meanings import means

@@ -19,7 +19,6 @@ from msgspec import structs
 
 from raftcoord.commands import Need
 from raftcoord.errors import Malformed
-from raftcoord.kinds import Kind
 from raftcoord.machine import COLLECTIONS
 from raftcoord.server.context import AppContext, PageQuery, ReadQuery, read, to_response
 from raftcoord.server.gateway.outcomes import CommandResult
@@ -28,6 +27,7 @@ from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.route import Route
 from raftcoord.server.handling.submit import submit
+from raftcoord.shared.kinds import Kind
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import Body, body_of
 

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from typing import Annotated, Any
 
-from raftcoord import results
 from raftcoord.commands import (
     AcquireCancelled,
     AcquireLock,
@@ -44,6 +43,7 @@ from raftcoord.server.routes.locks import (
     require_lease,
 )
 from raftcoord.server.schemas import locks as schemas
+from raftcoord.shared import results
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import Fields
 from raftcoord.validation.fields import Allowed

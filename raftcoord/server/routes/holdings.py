@@ -5,8 +5,6 @@ from typing import Any, NamedTuple
 
 from raftcoord.commands import Need, transaction_need
 from raftcoord.commands.locks import ELECTION_PREFIX
-from raftcoord.incremental import Incremental
-from raftcoord.kinds import Kind
 from raftcoord.machine import Machine
 from raftcoord.server.context import (
     AppContext,
@@ -19,6 +17,8 @@ from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import as_text
 from raftcoord.server.routes.sessions import of_one_session, readable_session, session_id
 from raftcoord.server.schemas import locks as schemas
+from raftcoord.shared.incremental import Incremental
+from raftcoord.shared.kinds import Kind
 
 _LISTS = ("locks", "elections", "waits", "members", "former_members", "transactions", "keys")
 

@@ -5,7 +5,6 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from raftcoord import results
 from raftcoord.commands import (
     AcquireCancelled,
     AcquireLock,
@@ -20,7 +19,6 @@ from raftcoord.commands import (
     ReleaseLock,
 )
 from raftcoord.errors import Malformed
-from raftcoord.incremental import Incremental, finish
 from raftcoord.machine.locks.grants import HolderView
 from raftcoord.machine.locks.locks import LockView
 from raftcoord.machine.locks.queue import Holder
@@ -39,6 +37,8 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import locks as schemas
+from raftcoord.shared import results
+from raftcoord.shared.incremental import Incremental, finish
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import Fields
 from raftcoord.validation.fields import Allowed, Milliseconds

@@ -2,7 +2,6 @@
 
 from typing import Annotated
 
-from raftcoord import results
 from raftcoord.commands import (
     AcquireLocks,
     AllGranted,
@@ -15,6 +14,7 @@ from raftcoord.server.context import AppContext, seconds
 from raftcoord.server.handling.request import Request
 from raftcoord.server.routes import declare, locks
 from raftcoord.server.schemas import locks as schemas
+from raftcoord.shared import results
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import Fields
 from raftcoord.validation.fields import Allowed

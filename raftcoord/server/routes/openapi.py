@@ -13,9 +13,8 @@ from typing import Any, Final, get_args, get_type_hints, is_typeddict
 
 import msgspec
 
-from raftcoord import __version__, results
+from raftcoord import __version__
 from raftcoord.commands import KeyBounds
-from raftcoord.incremental import Incremental, finish
 from raftcoord.server.context import AppContext
 from raftcoord.server.handling.conditions import HEADERS
 from raftcoord.server.handling.media import JSON, MSGPACK
@@ -26,6 +25,8 @@ from raftcoord.server.handling.route import Route, Untyped
 from raftcoord.server.handling.submit import IDEMPOTENCY_KEY
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import KEY_ALLOWED
+from raftcoord.shared import results
+from raftcoord.shared.incremental import Incremental, finish
 from raftcoord.validation import fields, meanings
 from raftcoord.validation.bodies import Body
 

@@ -8,12 +8,12 @@ identified by the ring's version in which it joined, which is its `Member.born`.
 from collections import Counter
 from collections.abc import Iterator
 
-from raftcoord.incremental import Incremental, batches
 from raftcoord.machine.rings.layouts import partition_ids, point_of
 from raftcoord.machine.rings.ranges import Range, merged
 from raftcoord.machine.rings.segments import BUCKETS, NO_OWNER, SegmentEditor
 from raftcoord.server.context import AppContext
 from raftcoord.server.schemas import rings as schemas
+from raftcoord.shared.incremental import Incremental, batches
 
 LISTED = 100
 """Ranges in a response. `/ranges` lists all of them, member by member."""

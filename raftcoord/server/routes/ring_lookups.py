@@ -12,7 +12,6 @@ from msgspec import Meta
 
 from raftcoord.commands import RingBounds
 from raftcoord.errors import Malformed
-from raftcoord.incremental import Incremental
 from raftcoord.machine.rings.ranges import Ranges
 from raftcoord.machine.rings.records import Found, Owned, Plan, Whole
 from raftcoord.server.context import (
@@ -28,6 +27,7 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare, ring_handoffs
 from raftcoord.server.schemas import rings as schemas
+from raftcoord.shared.incremental import Incremental
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import Fields
 from raftcoord.validation.fields import Allowed

@@ -7,12 +7,11 @@ from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from raftcoord.incremental import Incremental, batches
 from raftcoord.machine.rings.layouts import Dealt, PartitionId
 from raftcoord.machine.rings.ownership import Difference, Ownership, Piece, ownership
 from raftcoord.machine.rings.records import Member, Settings
 from raftcoord.server.context import AppContext
-from raftcoord.server.gateway.publishers import Round, Subscriber, Topic
+from raftcoord.server.gateway.watches.publishers import Round, Subscriber, Topic
 from raftcoord.server.handling.encoded import Encoded
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
@@ -21,6 +20,7 @@ from raftcoord.server.handling.streaming import EVENTS, Message
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.rings import member_view, of_rings, partitions_view
 from raftcoord.server.routes.watch import HEARTBEAT
+from raftcoord.shared.incremental import Incremental, batches
 from raftcoord.validation import fields
 
 PIECES_PER_YIELD = 512

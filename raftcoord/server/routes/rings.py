@@ -5,7 +5,6 @@ from typing import Annotated, Any
 
 from msgspec.structs import replace
 
-from raftcoord import results
 from raftcoord.commands import (
     AcknowledgeRing,
     Command,
@@ -50,6 +49,7 @@ from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.submit import authorize, idempotency_key, submit
 from raftcoord.server.routes import declare, ring_lookups
 from raftcoord.server.schemas import rings as schemas
+from raftcoord.shared import results
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import Fields
 from raftcoord.validation.fields import Allowed

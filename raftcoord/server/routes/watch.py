@@ -21,7 +21,7 @@ from raftcoord.server.context import (
     ListQuery,
 )
 from raftcoord.server.gateway.gateway import SUBMIT_TIMEOUT
-from raftcoord.server.gateway.watches import Watch
+from raftcoord.server.gateway.watches.feed import Watch
 from raftcoord.server.handling import queries
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response

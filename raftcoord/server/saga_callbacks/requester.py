@@ -6,12 +6,12 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from raftcoord.commands import AttemptReport, TransactionBounds
-from raftcoord.network import retry_after
 from raftcoord.server.retries import MAX_RETRY_AFTER
 from raftcoord.server.saga_callbacks import urls
 from raftcoord.server.saga_callbacks.limits import Health
 from raftcoord.server.saga_callbacks.messages import Attempt, InProgress, Verdict
 from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse, NotDelivered, Sender
+from raftcoord.shared.network import retry_after
 from raftcoord.validation.callback_urls import InvalidUrl
 
 _log = logging.getLogger("raftcoord.callbacks")

@@ -24,8 +24,8 @@ from aiohttp import (
 from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
-from raftcoord.resolver import Resolver, for_aiohttp, no_answer
 from raftcoord.server.saga_callbacks.urls import for_sending
+from raftcoord.shared.resolver import Resolver, for_aiohttp, no_answer
 
 TIMEOUT = 10.0
 """Default seconds allowed for one whole attempt."""

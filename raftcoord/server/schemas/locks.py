@@ -2,8 +2,8 @@
 
 from typing import Annotated, NotRequired, TypedDict
 
-from raftcoord.results import ElectionState, Holder, LockState, Owner
 from raftcoord.server.schemas.common import ExpiresIn, Metadata, Next
+from raftcoord.shared.results import ElectionState, Holder, LockState, Owner
 from raftcoord.validation.meanings import means
 
 _Token = Annotated[int, means("the fencing token. A later grant has a higher one.")]

@@ -2,8 +2,8 @@
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
-from raftcoord.results import MemberState
 from raftcoord.server.schemas.common import Next
+from raftcoord.shared.results import MemberState
 from raftcoord.validation.meanings import means
 
 State = Literal["advice", "settled", "moving"]

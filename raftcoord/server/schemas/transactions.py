@@ -2,10 +2,10 @@
 
 from typing import Annotated, NotRequired, TypedDict
 
-from raftcoord import results
 from raftcoord.commands import TransactionState, Undo, Vote
 from raftcoord.server.handling.guards import Guard
 from raftcoord.server.schemas.common import Next
+from raftcoord.shared import results
 from raftcoord.validation.meanings import means
 
 _Decision = Annotated[Vote | None, means("null while it is open. A decision never changes.")]

@@ -7,8 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftcoord.cli import snapshots
-from raftcoord.cli.backups import hazards
+from raftcoord.cli.backups import hazards, snapshots
 from raftcoord.cli.backups.sources import Source
 from raftcoord.commands import AcquireLock, FoundCluster
 from raftcoord.consensus.bootstrap import backups

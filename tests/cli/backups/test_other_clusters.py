@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftcoord import commands as c
-from raftcoord.cli import snapshots
+from raftcoord.cli.backups import snapshots
 from raftcoord.cli.backups.pruning import prune
 from raftcoord.cli.backups.sources import Source
 from raftcoord.machine import Machine

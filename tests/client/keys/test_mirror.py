@@ -13,7 +13,7 @@ from raftcoord.client import Client, KeyChange, Misused
 from raftcoord.client.keys import replica as mirrors
 from raftcoord.client.keys import store
 from raftcoord.commands import KeyBounds
-from raftcoord.server.gateway import key_watches
+from raftcoord.server.gateway.watches import keys as key_watches
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.client.proxy import FaultyProxy
 from tests.client.runtime.helpers import in_child

@@ -18,7 +18,8 @@ from raftcoord.client.rings import membership, subscription
 from raftcoord.client.runtime import clock
 from raftcoord.client.sagas import backoff, worker
 from raftcoord.client.transport import retries
-from raftcoord.server.gateway import keepalives, key_watches, read_batcher
+from raftcoord.server.gateway import keepalives, read_batcher
+from raftcoord.server.gateway.watches import keys as key_watches
 from raftcoord.server.operations.leader.duties import founding_payload
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, Driver, InspectedCluster
 from tests.client.transport.helpers import backup_of, found_cluster

@@ -9,7 +9,8 @@ from unittest.mock import Mock
 import pytest
 
 from raftcoord.client import Client, Forbidden, Message, Saga, StepRefused, TrackedTransaction
-from raftcoord.client.sagas import adapters, attempts, backoff, unfinished, worker
+from raftcoord.client.sagas import attempts, backoff, unfinished, worker
+from raftcoord.client.work import adapters
 from raftcoord.commands import COUNTED_FAILURES
 from tests.client.harness import InspectedCluster
 

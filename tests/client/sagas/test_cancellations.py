@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from raftcoord.client import Saga
-from raftcoord.client.sagas.adapters import AsyncAdapter
+from raftcoord.client.work.adapters import AsyncAdapter
 from tests.client.helpers import fail_task_group
 
 

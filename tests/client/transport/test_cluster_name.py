@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from raftcoord.client import Client, Misused, Unavailable
-from raftcoord.cluster_name import VARIABLE
 from raftcoord.errors import Malformed, NotReady
 from raftcoord.local.commands.welcome import next_steps
 from raftcoord.local.data.layout import INSTALLED, ClusterLayout, free_port
 from raftcoord.server.connections.server import HttpServer
+from raftcoord.shared.cluster_name import VARIABLE
 from raftcoord.simple import DistributedLock, DistributedTransaction
 from raftcoord.testing import MemoryCluster
 from tests.cli.helpers import run

@@ -10,7 +10,7 @@ import pytest
 
 from raftcoord.client import Client
 from raftcoord.errors import OutcomeUnknown, Overloaded
-from raftcoord.server.gateway.watches import Watches
+from raftcoord.server.gateway.watches.feed import Watches
 from raftcoord.server.routes import status
 from raftcoord.testing.server import InMemoryServer
 from tests.client.harness import InspectedCluster

@@ -19,7 +19,7 @@ from typing import Any
 from cluster.harness.child import Child
 from cluster.harness.nodes import RAFTCOORD
 from cluster.harness.waiting import PATIENCE
-from raftcoord.system import LINUX
+from raftcoord.shared.system import LINUX
 
 MAX_RESPONSE = 16
 

@@ -7,10 +7,10 @@ from random import Random
 import pytest
 
 from chaos.simulation.runtime.disk import Tree, kill_at
-from raftcoord import system
 from raftcoord.consensus.storage import records, segments
 from raftcoord.consensus.storage.marks import has_copied_mark
 from raftcoord.errors import DataDamaged
+from raftcoord.shared import system
 from tests.consensus.harness.journal_world import FOLDER, World, killed, new_world
 
 

@@ -4,7 +4,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, get_args
 
-from raftcoord import hashring, saga_hooks
+from raftcoord import hashring
 from raftcoord.commands import LEVELS, AnyCommand
 from raftcoord.commands.locks import DEFAULT_SLOT_RETENTION
 from raftcoord.machine import budget, execution, founding, successor
@@ -15,6 +15,7 @@ from raftcoord.machine.locks import deadlocks, errors, locks, scheduler
 from raftcoord.machine.requests import idempotency
 from raftcoord.machine.store import expiries, payers
 from raftcoord.machine.transactions import transactions
+from raftcoord.shared import saga_hooks
 from tests.machine.compatibility.replay import owner_of_bound
 from tests.machine.story import tag_of
 from tests.released import (

@@ -58,7 +58,7 @@ from raftcoord.commands import (
 )
 from raftcoord.errors import LimitReached, Unauthenticated, UnknownCredential
 from raftcoord.machine import Machine
-from raftcoord.saga_hooks import ON_ABORT, ON_COMMIT
+from raftcoord.shared.saga_hooks import ON_ABORT, ON_COMMIT
 from tests.machine.compatibility.replay import owner_of_bound
 from tests.machine.helpers import Driver
 from tests.machine.logs import Entry, LogMaker

@@ -2,9 +2,9 @@
 
 from raftcoord import commands as c
 from raftcoord.commands import Span
-from raftcoord.incremental import finish
 from raftcoord.machine.keys import reads
 from raftcoord.machine.keys.records import unpack
+from raftcoord.shared.incremental import finish
 from tests.machine.resources.helpers import HOUR, Cluster
 
 ALL = Span.of_prefix(b"")

@@ -16,10 +16,10 @@ from raftcoord.commands.access import (
     PutRole,
     Rule,
 )
-from raftcoord.kinds import Kind
 from raftcoord.machine import Machine
 from raftcoord.machine.access import revocation
 from raftcoord.machine.access.access import Role, index_rules
+from raftcoord.shared.kinds import Kind
 
 HOUR = 3_600_000
 

@@ -32,8 +32,8 @@ from raftcoord.commands import (
     encode,
 )
 from raftcoord.errors import LimitReached, Malformed, RaftcoordError, RingInUse, SessionGone
-from raftcoord.incremental import finish
 from raftcoord.machine import Machine
+from raftcoord.shared.incremental import finish
 from tests.machine.resources.helpers import walked
 
 KEYS = tuple(f"key-{number}" for number in range(16))

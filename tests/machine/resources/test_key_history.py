@@ -7,12 +7,12 @@ import pytest
 from raftcoord import commands as c
 from raftcoord.commands import KeyBounds, Span
 from raftcoord.errors import RevisionForgotten
-from raftcoord.incremental import finish
 from raftcoord.machine import Machine, budget, execution
 from raftcoord.machine.budget import MIN_BUFFER
 from raftcoord.machine.keys import history, reads
 from raftcoord.machine.keys.records import NO_ENTRY
 from raftcoord.machine.successor import LEAP, Successor, without_history
+from raftcoord.shared.incremental import finish
 from tests.machine.helpers import Driver, check_indexes, copy_of, packed
 from tests.machine.resources.helpers import HOUR, MIB
 from tests.machine.resources.keys_helpers import Keys, decoded, delete, values

@@ -15,10 +15,10 @@ from raftcoord.errors import (
     SessionGone,
     UnknownKey,
 )
-from raftcoord.incremental import finish
 from raftcoord.machine import execution
 from raftcoord.machine.keys import history, reads
 from raftcoord.machine.successor import LEAP
+from raftcoord.shared.incremental import finish
 from tests.machine.compatibility.replay import owner_of_bound
 from tests.machine.helpers import check_indexes, copy_of, packed
 from tests.machine.resources.helpers import HOUR, MIB

@@ -5,9 +5,9 @@ import pytest
 from raftcoord import commands as c
 from raftcoord.errors import GuardFailed, Malformed
 from raftcoord.hashring.partitions import partition_of
-from raftcoord.incremental import finish
 from raftcoord.machine.rings import former_tokens
 from raftcoord.machine.successor import Successor
+from raftcoord.shared.incremental import finish
 from tests.machine.helpers import Driver, check_indexes, copy_of
 from tests.machine.resources.helpers import HOUR, Cluster
 

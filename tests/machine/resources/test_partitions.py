@@ -10,10 +10,10 @@ import pytest
 from raftcoord import commands as c
 from raftcoord.errors import LimitReached, Malformed, RingInUse
 from raftcoord.hashring.partitions import partition_of, point_of
-from raftcoord.incremental import finish
 from raftcoord.machine.execution import CHANGES_PER_ENTRY
 from raftcoord.machine.rings.layouts import DEALT_PER_CHANGE
 from raftcoord.machine.successor import Successor
+from raftcoord.shared.incremental import finish
 from tests.machine.helpers import Driver, check_indexes, copy_of
 from tests.machine.resources.helpers import HOUR, MIB, Cluster
 

@@ -15,7 +15,7 @@ from raftcoord.errors import (
     TransactionDecided,
 )
 from raftcoord.machine.transactions.views import TransactionView
-from raftcoord.saga_hooks import ON_ABORT, ON_COMMIT
+from raftcoord.shared.saga_hooks import ON_ABORT, ON_COMMIT
 from tests.machine.helpers import check_indexes, copy_of, packed
 from tests.machine.resources.helpers import HOUR, MIB, Cluster, Sagas
 from tests.machine.resources.tracked_helpers import VOTES

@@ -7,7 +7,9 @@ import pytest
 
 from raftcoord.commands import NoteCallbacks, OpenSession
 from raftcoord.errors import Overloaded
-from raftcoord.server.gateway import key_watches, publishers, read_batcher
+from raftcoord.server.gateway import read_batcher
+from raftcoord.server.gateway.watches import keys as key_watches
+from raftcoord.server.gateway.watches import publishers
 from raftcoord.server.operations.restarts import Restarts
 from raftcoord.server.routes import watch
 from tests.server.harness import in_loop, served, until

@@ -4,7 +4,7 @@ import asyncio
 import json
 from base64 import b64decode
 
-from raftcoord.server.gateway import key_watches
+from raftcoord.server.gateway.watches import keys as key_watches
 from raftcoord.server.routes.etcd import queues
 from raftcoord.server.routes.etcd.wire import Code
 from tests.server.grpc.harness import serving, status, watch_count

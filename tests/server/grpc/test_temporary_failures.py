@@ -7,7 +7,8 @@ import pytest
 from cluster.harness.grpc_client import connected
 from raftcoord.errors import NoLeader
 from raftcoord.server.flow.quotas import Quotas
-from raftcoord.server.gateway import key_watches, read_batcher
+from raftcoord.server.gateway import read_batcher
+from raftcoord.server.gateway.watches import keys as key_watches
 from raftcoord.server.grpc import limits, watches
 from raftcoord.server.routes.etcd.wire import Code
 from tests.server.grpc.harness import create, put, serving, status, watch_count

@@ -13,7 +13,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from prometheus_client.parser import text_string_to_metric_families
 
-from raftcoord.cli.authority import Authority
+from raftcoord.cli.security.authority import Authority
 from raftcoord.commands import SetBudget
 from raftcoord.machine.budget import Share
 from raftcoord.machine.store.accounts import Account

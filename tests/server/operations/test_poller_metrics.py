@@ -6,8 +6,8 @@ from urllib.parse import quote
 
 import pytest
 
-from raftcoord.incremental import Incremental
 from raftcoord.server.operations.telemetry import metrics, pollers
+from raftcoord.shared.incremental import Incremental
 from tests.poller_statuses import FAILING, HEALTHY, INVALID, NO_STATUS, UNLISTED
 from tests.server.harness import Harness, in_loop, served
 from tests.server.operations.helpers import samples

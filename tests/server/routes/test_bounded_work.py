@@ -13,7 +13,6 @@ from multidict import CIMultiDict
 
 from raftcoord.commands import CloseSession, decode
 from raftcoord.errors import Malformed
-from raftcoord.incremental import Incremental
 from raftcoord.server import context
 from raftcoord.server.flow import pacing
 from raftcoord.server.flow.pacing import Pacer
@@ -22,6 +21,7 @@ from raftcoord.server.handling.encoded import Encoded
 from raftcoord.server.handling.request import Request
 from raftcoord.server.routes import locks, watch
 from raftcoord.server.routes.transactions import begin
+from raftcoord.shared.incremental import Incremental
 from raftcoord.validation.bodies import MAX_LIST, Body
 from tests.server.harness import in_loop, served, until
 

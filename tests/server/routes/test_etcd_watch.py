@@ -6,7 +6,8 @@ import json
 import pytest
 
 from raftcoord.commands import CommitKeys, PutKey
-from raftcoord.server.gateway import key_watches, read_batcher
+from raftcoord.server.gateway import read_batcher
+from raftcoord.server.gateway.watches import keys as key_watches
 from tests.server.harness import TIMEOUT, in_loop, served
 from tests.server.routes.etcd_helpers import ALL, Etcd, encode
 

@@ -9,7 +9,8 @@ import pytest
 
 from raftcoord import commands as c
 from raftcoord.commands import KeyBounds
-from raftcoord.server.gateway import key_watches, read_batcher
+from raftcoord.server.gateway import read_batcher
+from raftcoord.server.gateway.watches import keys as key_watches
 from tests.machine.helpers import copy_of
 from tests.server.handling.access_helpers import identity, locked_down
 from tests.server.harness import TIMEOUT, in_loop, served

@@ -8,7 +8,7 @@ from base64 import b64decode, b64encode
 import pytest
 
 from raftcoord.commands import KeyBounds
-from raftcoord.server.gateway import shared_changes
+from raftcoord.server.gateway.watches import shared_changes
 from raftcoord.server.handling import streaming
 from raftcoord.server.routes.etcd import watch as etcd_watch
 from raftcoord.server.routes.keys import watch as native_watch

@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
-from raftcoord.server.gateway import publishers, read_batcher, watches
+from raftcoord.server.gateway import read_batcher
+from raftcoord.server.gateway.watches import feed as watches
+from raftcoord.server.gateway.watches import publishers
 from raftcoord.server.routes import ring_watches
 from tests.server.harness import TIMEOUT, Harness, in_loop, served, until
 from tests.server.routes.ring_watches_helpers import RING, watching

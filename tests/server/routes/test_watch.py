@@ -9,7 +9,8 @@ from raftcoord.machine import Event, Machine
 from raftcoord.machine.events import COLLECTIONS, LockReleased
 from raftcoord.machine.store.feed import LOOKED_AT_ONCE, Happened
 from raftcoord.server.flow.pacing import BUDGET
-from raftcoord.server.gateway import read_batcher, watches
+from raftcoord.server.gateway import read_batcher
+from raftcoord.server.gateway.watches import feed as watches
 from raftcoord.server.routes import watch
 from raftcoord.server.routes.declare import LISTS
 from tests.memory import kept_entries

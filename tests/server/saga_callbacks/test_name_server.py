@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from raftcoord import resolver
 from raftcoord.consensus.transport.dialing import Dialing
 from raftcoord.consensus.transport.peers import PeerAddress
 from raftcoord.server.saga_callbacks.sender import (
@@ -18,6 +17,7 @@ from raftcoord.server.saga_callbacks.sender import (
     HttpSender,
     NotDelivered,
 )
+from raftcoord.shared import resolver
 from tests.server.harness import TIMEOUT, in_loop, served, until
 
 

@@ -6,10 +6,10 @@ from email.utils import formatdate
 import pytest
 
 from raftcoord.commands import CallbackOptions, RetryCallbacks, RollbackTransaction
-from raftcoord.network import retry_after
 from raftcoord.server.retries import MAX_RETRY_AFTER, Backoff
 from raftcoord.server.saga_callbacks.messages import SIGNATURE, sign
 from raftcoord.server.saga_callbacks.sender import HttpResponse
+from raftcoord.shared.network import retry_after
 from tests.server.saga_callbacks.helpers import taking
 from tests.server.saga_callbacks.leader import NOON, SECRET, SagaLeader, in_skipped_time
 

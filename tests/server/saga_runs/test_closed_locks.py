@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftcoord.server.gateway.due_runs import CLOSED_RECHECK
+from raftcoord.server.runs.due_runs import CLOSED_RECHECK
 from tests.server.saga_runs.helpers import PREFIX, Cluster, in_cluster, number_of
 
 CLOSED_FOR = 3

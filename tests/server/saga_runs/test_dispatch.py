@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from raftcoord.saga_hooks import UNKNOWN_STEP_DELAY
-from raftcoord.server.gateway.saga_runs import SPREAD_LEASES
+from raftcoord.server.runs.saga_runs import SPREAD_LEASES
+from raftcoord.shared.saga_hooks import UNKNOWN_STEP_DELAY
 from tests.server.harness import sent
 from tests.server.saga_runs.helpers import PREFIX, Cluster, in_cluster, number_of
 

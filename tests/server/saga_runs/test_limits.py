@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from raftcoord.server.gateway import due_runs
-from raftcoord.server.gateway.due_runs import IDLE_QUEUE, MAX_VERSIONS
-from raftcoord.server.gateway.run_queue import Due, RunQueue
 from raftcoord.server.routes.transactions.runs import MAX_PREFIX, MAX_STEPS
+from raftcoord.server.runs import due_runs
+from raftcoord.server.runs.due_runs import IDLE_QUEUE, MAX_VERSIONS
+from raftcoord.server.runs.run_queue import Due, RunQueue
 from tests.server.saga_runs.helpers import PREFIX, Cluster, in_cluster, number_of
 
 

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from raftcoord import system
 from raftcoord.client.runtime import imports
+from raftcoord.shared import system
 
 _WAKE_SIGNAL: Final[Any] = system.HARMLESS_SIGNAL
 _pending: list[object] = []

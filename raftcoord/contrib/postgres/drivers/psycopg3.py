@@ -19,7 +19,7 @@ from psycopg.pq import PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg.types.string import TextLoader
 
-from raftcoord.client.sagas.adapters import resolve
+from raftcoord.client.work.adapters import resolve
 from raftcoord.contrib.postgres.drivers.base import REPLICATION_WAIT, AsyncPostgres, Postgres
 from raftcoord.contrib.postgres.parts import PostgresParts
 from raftcoord.contrib.postgres.preparing import Preparing, own_settings

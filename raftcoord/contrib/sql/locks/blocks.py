@@ -20,7 +20,6 @@ from contextlib import (
 )
 from typing import Any, Final, Self
 
-from raftcoord import arguments
 from raftcoord.client import AsyncClient, AsyncLock, Client, Lock, LockLost
 from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.options import LockOptions, LockSpec
@@ -38,6 +37,7 @@ from raftcoord.contrib.sql.orms.wrappers import is_django, is_session, kind_of
 from raftcoord.contrib.sql.rounds import fenced
 from raftcoord.contrib.sql.sources import Source, async_connected, connected
 from raftcoord.errors import AlreadyHeld, Malformed, RaftcoordError
+from raftcoord.shared import arguments
 
 TTLS_OF_SILENCE: Final = 4
 """The database ends a statement or a pause after so many TTLs, to free a frozen holder's fence."""

@@ -10,8 +10,8 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from itertools import count
 from typing import Any, Final, Generic, NoReturn, TypeVar
 
-from raftcoord import arguments
 from raftcoord.client import Misused
+from raftcoord.shared import arguments
 
 M = TypeVar("M")
 

@@ -15,7 +15,6 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Final, Self
 
-from raftcoord import arguments
 from raftcoord.client import Misused
 from raftcoord.client.runtime.failure_log import one_line
 from raftcoord.client.transport.retries import is_transient
@@ -23,6 +22,7 @@ from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.contrib.sql.two_phase.keys import Key
 from raftcoord.contrib.sql.two_phase.stages import Begun
 from raftcoord.errors import LimitReached, RaftcoordError, SessionGone, TransactionDecided
+from raftcoord.shared import arguments
 
 _POSTGRES: Final = "psycopg", "psycopg_pool", "asyncpg"
 _MYSQL: Final = "pymysql", "MySQLdb", "mysql", "_mysql_connector", "asyncmy"

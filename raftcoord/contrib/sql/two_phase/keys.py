@@ -19,12 +19,12 @@ from uuid import UUID
 
 import msgspec
 
-from raftcoord import arguments
 from raftcoord.client.json_values import reject_changes
 from raftcoord.contrib.sql.clean_up import STEP_RETENTION
 from raftcoord.contrib.sql.operations.parts import Branch, Damaged, KeyRow, Location, Receipt
 from raftcoord.contrib.sql.outbox import as_stored
 from raftcoord.errors import KeyReused, Malformed
+from raftcoord.shared import arguments
 
 MAX_RESULT: Final = 1 << 20
 """Bytes of a result as JSON. MySQL closes the connection if a statement exceeds a few MiB."""

@@ -18,11 +18,10 @@ from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping
 from contextlib import AsyncExitStack
 from typing import Any, NamedTuple
 
-from raftcoord import arguments
 from raftcoord.client import AsyncClient, AsyncTransaction, Client, Transaction
 from raftcoord.client.guards import Guard
 from raftcoord.client.options import Duration, TransactionFields
-from raftcoord.client.sagas.adapters import resolve
+from raftcoord.client.work.adapters import resolve
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.cancellation import uninterrupted
 from raftcoord.contrib.sql.identity import cluster_in, fetch_prefix, gid_of
@@ -32,6 +31,7 @@ from raftcoord.contrib.sql.two_phase import stages
 from raftcoord.contrib.sql.two_phase.keys import Key
 from raftcoord.contrib.sql.two_phase.stages import TIMEOUT, Begun
 from raftcoord.errors import GuardFailed, OutcomeUnknown, TransactionDecided
+from raftcoord.shared import arguments
 
 
 class Options(NamedTuple):

@@ -9,7 +9,6 @@ from raftcoord.commands import BACKUPS_RECORDED, BUDGETED, BudgetBounds, Need, T
 from raftcoord.consensus.rules.slow_disks import delays_elections, majority_sync
 from raftcoord.consensus.settings import CoreSettings
 from raftcoord.consensus.status import LAGGING, NodeStatus, PeerStatus, available_voters
-from raftcoord.kinds import Kind
 from raftcoord.machine.budget import MEMORY
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
@@ -30,6 +29,7 @@ from raftcoord.server.operations.health.sagas import StalledRuns
 from raftcoord.server.operations.health.shares import HIDDEN, full_shares, may_name
 from raftcoord.server.operations.health_problems import HealthProblem
 from raftcoord.server.operations.leader.members import members_of
+from raftcoord.shared.kinds import Kind
 
 MayRead = Callable[[Kind, str], bool]
 """Returns whether the caller may read the resources of a kind with a name ("" for all)."""

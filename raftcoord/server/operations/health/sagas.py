@@ -12,8 +12,8 @@ from raftcoord.machine.locks.events import SIMPLE_OWNER
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.transactions.records import Transaction
 from raftcoord.machine.transactions.table import LISTED
-from raftcoord.saga_hooks import is_hook
 from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.shared.saga_hooks import is_hook
 
 RUNS_PER_BATCH: Final = 500
 """Transactions examined per iteration of the event loop."""

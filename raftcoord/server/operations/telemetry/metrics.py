@@ -19,7 +19,6 @@ from prometheus_client.registry import Collector
 from raftcoord.commands import BUDGETED, Need, TransactionBounds
 from raftcoord.consensus.status import NodeStatus
 from raftcoord.consensus.timing import BOUNDS, Timing
-from raftcoord.incremental import Incremental
 from raftcoord.machine.budget import MEMORY
 from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.flow.pacing import Pacer
@@ -50,6 +49,7 @@ from raftcoord.server.operations.leader.members import members_of
 from raftcoord.server.operations.output.stderr import log_writer
 from raftcoord.server.operations.telemetry.pollers import MAX_NAMED, Faults, poller_faults
 from raftcoord.server.operations.telemetry.request_metrics import RequestMetrics
+from raftcoord.shared.incremental import Incremental
 
 Metric = CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily
 

@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from raftcoord.commands import Meta
-from raftcoord.incremental import Incremental, batches
 from raftcoord.machine.machine import Machine
 from raftcoord.server.flow.pacing import Pacer
 from raftcoord.server.operations.health.backlog import ROWS_PER_SECOND, poller_status
+from raftcoord.shared.incremental import Incremental, batches
 
 MAX_NAMED: Final = 100
 """Pollers that get series of their own."""

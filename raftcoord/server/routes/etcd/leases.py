@@ -14,13 +14,13 @@ from raftcoord.commands import (
     key_need,
 )
 from raftcoord.errors import Forbidden
-from raftcoord.incremental import Incremental
 from raftcoord.machine import Machine
 from raftcoord.server.context import AppContext, seconds_left
 from raftcoord.server.gateway.remaining import of_new_session
 from raftcoord.server.handling.request import Request
 from raftcoord.server.routes.etcd.encoding import Body, Encoding, encoding_of
 from raftcoord.server.routes.etcd.wire import Code, Message, etcd_error, execute, header
+from raftcoord.shared.incremental import Incremental
 
 ETCD_MAX_TTL: Final = 9_000_000_000
 """Seconds above which etcd rejects a TTL, with the same error that clients expect from us."""

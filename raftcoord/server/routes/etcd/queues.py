@@ -30,13 +30,13 @@ from raftcoord.commands import (
     Span,
 )
 from raftcoord.errors import NoLeader, OutcomeUnknown, RaftcoordError, RevisionForgotten
-from raftcoord.incremental import Incremental
 from raftcoord.machine.keys.records import ABSENT, Entry, unpack
 from raftcoord.server.context import AppContext
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.submit import reauthorize
 from raftcoord.server.routes.etcd.encoding import GrpcRequest
 from raftcoord.server.routes.etcd.wire import Code, etcd_error, execute
+from raftcoord.shared.incremental import Incremental
 
 _log = logging.getLogger("raftcoord.gateway")
 

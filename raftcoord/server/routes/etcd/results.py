@@ -10,7 +10,6 @@ from typing import Any
 from raftcoord.commands import KeyBounds, KeysCommitted, PutKey
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import LimitReached, RevisionForgotten, UnknownVersion
-from raftcoord.incremental import Incremental
 from raftcoord.machine import Machine
 from raftcoord.machine.keys.reads import ALL, Found, count_span, read_at_least
 from raftcoord.machine.keys.records import NO_ENTRY, Packed, unpack
@@ -18,6 +17,7 @@ from raftcoord.server.routes.etcd.encoding import Body, Encoding
 from raftcoord.server.routes.etcd.requests import Part, Range, Txn, Write
 from raftcoord.server.routes.etcd.wire import key_value
 from raftcoord.server.routes.keys.values import YieldMeter
+from raftcoord.shared.incremental import Incremental
 
 MAX_KEYS, MAX_BYTES = 50_000, KeyBounds.COMMIT_BYTES
 """Keys and stored bytes that a response may return or sort. A range is never cut short: clients

@@ -14,11 +14,10 @@ from typing import Any, Final
 
 from raftcoord.commands import CommitKeys, ReadKeys
 from raftcoord.errors import NotReady, RaftcoordError, RevisionForgotten
-from raftcoord.incremental import Incremental
 from raftcoord.machine.keys.history import EMPTY_VERSION
 from raftcoord.machine.keys.records import KeyChange, unpack_optional
 from raftcoord.server.context import AppContext
-from raftcoord.server.gateway.key_watches import KeyWatch
+from raftcoord.server.gateway.watches.keys import KeyWatch
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import JSON, NO_STORE, Response
 from raftcoord.server.handling.streaming import Message as StreamMessage
@@ -34,6 +33,7 @@ from raftcoord.server.routes.etcd.wire import (
     stream_error,
 )
 from raftcoord.server.routes.keys.values import YieldMeter
+from raftcoord.shared.incremental import Incremental
 
 _FILTERS: Final = ("NOPUT", "NODELETE")
 NO_WATCH: Final = -1

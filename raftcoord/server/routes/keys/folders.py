@@ -9,11 +9,11 @@ from bisect import bisect_left
 from typing import Final, NamedTuple
 
 from raftcoord.commands import Span
-from raftcoord.incremental import Incremental
 from raftcoord.machine import Machine
 from raftcoord.machine.keys.reads import ROWS_PER_YIELD, read_span
 from raftcoord.machine.keys.records import Packed
 from raftcoord.server.routes.keys.values import as_text
+from raftcoord.shared.incremental import Incremental
 
 KEYS_PER_SEEK: Final = 32
 MAX_UNDONE: Final = 100_000

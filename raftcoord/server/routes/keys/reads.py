@@ -7,7 +7,6 @@ from typing import Annotated
 from raftcoord.commands import Span
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import PreconditionFailed, UnknownKey, UnknownVersion
-from raftcoord.incremental import Incremental
 from raftcoord.machine import Machine
 from raftcoord.machine.keys.reads import read_span
 from raftcoord.machine.keys.records import Packed, unpack
@@ -26,6 +25,7 @@ from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.folders import Folder, Row
 from raftcoord.server.routes.keys.values import as_text, parse_key, parse_prefix, preview, view
 from raftcoord.server.schemas import keys as schemas
+from raftcoord.shared.incremental import Incremental
 
 ONE_KEY = "/v1/keys/{key}"
 MAX_PREVIEW = 1_024

@@ -15,11 +15,10 @@ from typing import Annotated, Any
 from raftcoord.commands import Span
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import RevisionForgotten, UnknownVersion
-from raftcoord.incremental import Incremental
 from raftcoord.machine.keys.reads import check_resumable
 from raftcoord.machine.keys.records import KeyChange, unpack_optional
 from raftcoord.server.context import AppContext
-from raftcoord.server.gateway.key_watches import KeyWatch
+from raftcoord.server.gateway.watches.keys import KeyWatch
 from raftcoord.server.handling import queries
 from raftcoord.server.handling.encoded import Encoded
 from raftcoord.server.handling.request import Request
@@ -28,6 +27,7 @@ from raftcoord.server.handling.route import Untyped
 from raftcoord.server.handling.streaming import EVENTS, Message
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import YieldMeter, as_text, parse_prefix, view
+from raftcoord.shared.incremental import Incremental
 from raftcoord.validation import fields
 
 

@@ -11,8 +11,8 @@ from typing import Literal
 
 from raftcoord.machine.transactions.listing import MAX_SCANNED
 from raftcoord.machine.transactions.views import TransactionView
-from raftcoord.results import TransactionProblem
 from raftcoord.server.operations.health.backlog import STILL_WORKING, Backlog
+from raftcoord.shared.results import TransactionProblem
 
 Wanted = Literal[TransactionProblem, "any"]
 """Filter of a list."""

@@ -34,7 +34,7 @@ from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.transactions.problems import Problems, Wanted
 from raftcoord.server.routes.transactions.views import may_read_transaction, view_of
-from raftcoord.server.saga_names import saga_infix, saga_of
+from raftcoord.server.runs.saga_names import saga_infix, saga_of
 from raftcoord.server.schemas import transactions as schemas
 
 GUARD_BYTES = 2_048

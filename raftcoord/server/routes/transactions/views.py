@@ -4,7 +4,6 @@ from typing import Any
 
 from msgspec import json
 
-from raftcoord import results
 from raftcoord.commands import (
     DROPPED_RESULT,
     CallbackOptions,
@@ -29,6 +28,7 @@ from raftcoord.server.context import (
 from raftcoord.server.handling.request import Request
 from raftcoord.server.retries import Backoff
 from raftcoord.server.schemas import transactions as schemas
+from raftcoord.shared import results
 
 
 def may_read_transaction(context: AppContext, request: Request, target: int | str) -> bool:

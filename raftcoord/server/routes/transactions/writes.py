@@ -27,7 +27,6 @@ from raftcoord.errors import (
     TransactionDecided,
 )
 from raftcoord.machine.transactions import errors
-from raftcoord.saga_hooks import is_hook, is_hook_of
 from raftcoord.server.context import (
     AppContext,
     to_response,
@@ -39,6 +38,7 @@ from raftcoord.server.handling.response import Response
 from raftcoord.server.routes.transactions.begin import VOTES
 from raftcoord.server.routes.transactions.reads import transaction_id
 from raftcoord.server.routes.transactions.views import decided, may_read
+from raftcoord.shared.saga_hooks import is_hook, is_hook_of
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import Fields
 from raftcoord.validation.fields import Allowed

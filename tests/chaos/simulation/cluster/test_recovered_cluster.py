@@ -11,7 +11,7 @@ from chaos.simulation.cluster.world import World
 from chaos.simulation.judges.safety.logs import Logs
 from chaos.simulation.runtime.determinism import deterministic
 from chaos.simulation.schedule import Nemesis, draw
-from raftcoord.cli.recovery import found_cluster
+from raftcoord.cli.backups.recovery import found_cluster
 from raftcoord.consensus.bootstrap.stopped_node import StoppedNodeData
 from raftcoord.machine.successor import LEAP
 from tests.chaos.simulation.cluster.successors import ALL, EPHEMERAL, judges, run_under_faults

@@ -6,7 +6,7 @@ from typing import Any
 
 from raftcoord.client.pollers.rounds import Round
 from raftcoord.contrib import sql
-from raftcoord.coroutines import complete
+from raftcoord.shared.coroutines import complete
 from tests.contrib.sql.databases import Database
 from tests.contrib.sql.programs import Program, finish, run
 

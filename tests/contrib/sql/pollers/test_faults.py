@@ -7,8 +7,8 @@ from contextlib import suppress
 
 import pytest
 
-from raftcoord.coroutines import complete
 from raftcoord.errors import GuardFailed
+from raftcoord.shared.coroutines import complete
 from tests.cluster.harness import wait_for
 from tests.contrib.sql.databases import execute, on, through
 from tests.contrib.sql.pollers.rounds import inserts, list_keys, poll, poll_once

@@ -4,7 +4,7 @@ from contextlib import AsyncExitStack
 
 from raftcoord.client.pollers.poller import Poller
 from raftcoord.contrib import sql
-from raftcoord.coroutines import complete
+from raftcoord.shared.coroutines import complete
 from tests.cluster.harness import wait_for
 from tests.contrib.sql.databases import is_async
 from tests.contrib.sql.pools import serve

@@ -25,7 +25,7 @@ from raftcoord.client.sagas import dispatch
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.commands import RUN_CLAIMS
 from raftcoord.contrib import sql
-from raftcoord.coroutines import complete
+from raftcoord.shared.coroutines import complete
 from raftcoord.testing import MemoryCluster
 from tests.contrib.sql.databases import Database, execute, is_async
 from tests.contrib.sql.programs import Program

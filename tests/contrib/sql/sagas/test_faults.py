@@ -13,9 +13,9 @@ import pytest
 
 from raftcoord.client import Message, StepRefused, Unavailable
 from raftcoord.contrib import sql
-from raftcoord.coroutines import complete
 from raftcoord.errors import OutcomeUnknown
-from raftcoord.saga_hooks import is_hook
+from raftcoord.shared.coroutines import complete
+from raftcoord.shared.saga_hooks import is_hook
 from tests.contrib.sql.cutting import Cutter
 from tests.contrib.sql.databases import on, through
 from tests.contrib.sql.programs import Program

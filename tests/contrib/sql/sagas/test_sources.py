@@ -16,7 +16,7 @@ from sqlalchemy.orm import scoped_session, sessionmaker
 
 from raftcoord.client import Malformed, Misused, Saga, StepRefused
 from raftcoord.contrib import sql
-from raftcoord.coroutines import complete
+from raftcoord.shared.coroutines import complete
 from tests.cluster.harness import wait_for
 from tests.contrib.sql.databases import is_async, on
 from tests.contrib.sql.pools import serve

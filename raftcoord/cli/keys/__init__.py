@@ -1,0 +1,1 @@
+"""`raftcoord key`: the command, and the conversion of its values."""

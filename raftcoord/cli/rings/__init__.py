@@ -1,0 +1,1 @@
+"""`raftcoord ring`: the command, and its columns for partitions and pollers."""

@@ -1,0 +1,1 @@
+"""`raftcoord access` and `certs`: identities, credentials and certificates."""

@@ -1,0 +1,1 @@
+"""What several commands use: options, output, errors, and lists under access rules."""

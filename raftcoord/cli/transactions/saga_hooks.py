@@ -1,0 +1,60 @@
+"""What `raftcoord tx` says about the hooks of a `Saga`'s run, whose votes mean nothing."""
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from raftcoord.shared.saga_hooks import is_hook, is_hook_of, next_to_apply
+
+Record = Mapping[str, Any]
+_REFUSAL: Final = re.compile(r"[\w.]*\bStepRefused\b")
+"""Start of the failure that a worker records before it acknowledges a hook that has refused."""
+
+
+def current_step(record: Record) -> str | None:
+    """Return the field `step`, but never a hook that only has to vote."""
+    step: str | None = record.get("step")
+    if step is None or record["decision"] or not is_hook(step):
+        return step
+    missing = (name for name, part in record["participants"].items() if not part["vote"])
+    return next((name for name in missing if not is_hook(name)), None)
+
+
+def whose_turn(record: Record) -> list[str]:
+    """Return the participants that must still vote or acknowledge, without hooks that wait."""
+    parts, decision = record["participants"].items(), record["decision"]
+    if decision is None:
+        return [name for name, part in parts if not part["vote"] and not is_hook(name)]
+    pending = [name for name, part in parts if not part["acked"]]
+    due = next_to_apply(pending, decision, in_order=False)
+    return [name for name in pending if name in due]
+
+
+def unfinished(record: Record) -> list[str]:
+    """Return the hooks that follow the run's decision, and have not ended."""
+    parts = record["participants"].items()
+    return [
+        name for name, one in parts if is_hook_of(name, record["decision"]) and not one["acked"]
+    ]
+
+
+def refused(record: Record) -> list[str]:
+    """Return the hooks that have ended with `StepRefused`."""
+    return [
+        name
+        for name, part in record["participants"].items()
+        if is_hook_of(name, record["decision"])
+        and part["acked"]
+        and any(_REFUSAL.match(each["text"] or "") for each in part.get("attempts", ())[-1:])
+    ]
+
+
+def describe(record: Record, name: str) -> str:
+    """Return the state of a hook."""
+    if record["decision"] is None:
+        return "hook, waits for the decision"
+    if not is_hook_of(name, record["decision"]):
+        return f"hook, not called after the {record['decision']}"
+    if name in unfinished(record):
+        return "hook, not done"
+    return "hook, refused" if name in refused(record) else "hook, done"

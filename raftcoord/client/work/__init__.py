@@ -1,0 +1,1 @@
+"""What the workers of sagas and of pollers share."""

@@ -1,0 +1,331 @@
+"""The choice of a run for each worker's claim.
+
+Nothing here is replicated, and a choice is only a hint: the state machine checks it, so two nodes
+that choose the same run waste one command. A node has a queue only for the sagas that its own
+clients claim. It fills that from the table of transactions, and then follows `SagaRuns`.
+
+During a deployment, some workers lack a step. Each set of functions therefore has its own queue, in
+which a run that needs another function is due later.
+
+Delays are computed from cluster time, but pass on the event loop's clock. They thus also end in a
+`MemoryCluster`, whose cluster time stands still.
+"""
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import Callable, Container, Iterable, Iterator
+from operator import attrgetter
+from typing import Final
+
+from raftcoord.errors import LimitReached
+from raftcoord.machine.machine import Machine
+from raftcoord.machine.transactions.table import LISTED
+from raftcoord.server.flow.shared_limit import SharedLimit
+from raftcoord.server.gateway.outcomes import too_many_waiters
+from raftcoord.server.runs.run_queue import Choice, Due, RunQueue
+from raftcoord.server.runs.saga_names import saga_prefixes
+from raftcoord.server.runs.saga_runs import SagaRuns
+from raftcoord.shared.saga_hooks import UNKNOWN_STEP_DELAY, calls_function
+
+MAX_VERSIONS: Final = 8
+"""Queues of one saga. Each has an entry for every unfinished run."""
+IDLE_QUEUE: Final = 60.0
+"""Seconds without a claim after which a queue is dropped."""
+FIRST_WAIT: Final = 0.1
+"""Seconds that even a claim without a wait gives its queue to find a due run."""
+SCANNED_PER_TURN: Final = 200
+SKIPPED_PER_TURN: Final = 50
+WOKEN_PER_TURN: Final = 64
+"""Limits for one iteration of the event loop; each takes a few milliseconds."""
+CLOSED_RECHECK: Final = 1.0
+"""Seconds between checks of a run whose lock is closed, as after a restore. No event reports that
+it opens."""
+TIMER_SLACK: Final = 0.001
+"""Seconds by which a timer may fire early: uvloop rounds to milliseconds."""
+
+
+class DueRuns:
+    """The queues of one node.
+
+    Args:
+        clock_lag: `Gateway.clock_lag`.
+        limit: places, of which each queue and each waiting claim takes one.
+
+    Attributes:
+        waiters: the number of waiting claims.
+    """
+
+    def __init__(
+        self, machine: Machine, runs: SagaRuns, clock_lag: Callable[[], int], limit: int
+    ) -> None:
+        self.places = SharedLimit(limit)
+        self.waiters = 0
+        self._machine = machine
+        self._runs = runs
+        self._clock_lag = clock_lag
+        self._loop = asyncio.get_running_loop()
+        self._skipped = 0.0
+        self._queues: dict[str, dict[frozenset[str] | None, RunQueue]] = {}
+        self._unfilled: dict[RunQueue, None] = {}
+        self._filling: asyncio.Task[None] | None = None
+        self._freeing: deque[Iterator[None]] = deque()
+        runs.on_change = self._changed
+
+    def now(self) -> float:
+        """Return the seconds on the clock of the queues."""
+        return self._loop.time() + self._skipped
+
+    def skip(self, seconds: float) -> None:
+        """Let time pass at once, as `MemoryCluster.advance` does."""
+        self._skipped += seconds
+        for queue in self._all():
+            self._stop_timer(queue)
+            self._serve_at(queue, queue.first_time())
+
+    # Queues.
+
+    def queue(self, prefix: str, steps: frozenset[str] | None, identity: str) -> RunQueue:
+        """Return the queue for a claim. Raises Overloaded or LimitReached if it needs a new one."""
+        versions = self._queues.get(prefix)
+        queue = None if versions is None else versions.get(steps)
+        if queue is None:
+            queue = self._create(prefix, steps, identity)
+        queue.used_at = self._loop.time()
+        return queue
+
+    def _create(self, prefix: str, steps: frozenset[str] | None, identity: str) -> RunQueue:
+        others = self._queues.get(prefix, {}).values()
+        if len(others) >= MAX_VERSIONS:
+            unused = [other for other in others if not other.has_waiters]
+            if not unused:
+                text = f"workers with {MAX_VERSIONS} other sets of steps wait for {prefix} here"
+                raise LimitReached(f"{text}; omit steps", field="steps", limit=MAX_VERSIONS)
+            self._drop(min(unused, key=attrgetter("used_at")))
+        if not self.places.take(identity):
+            raise too_many_waiters()
+        queue = self._queues.setdefault(prefix, {})[steps] = RunQueue(prefix, steps, identity)
+        self._fill_soon(queue)
+        queue.idle_timer = self._loop.call_later(IDLE_QUEUE, self._drop_if_idle, queue)
+        return queue
+
+    def _drop_if_idle(self, queue: RunQueue) -> None:
+        if queue.has_waiters or self._loop.time() < queue.used_at + IDLE_QUEUE:
+            queue.idle_timer = self._loop.call_later(IDLE_QUEUE, self._drop_if_idle, queue)
+        else:
+            self._drop(queue)
+
+    def _drop(self, queue: RunQueue) -> None:
+        versions = self._queues[queue.prefix]
+        del versions[queue.steps]
+        if not versions:
+            del self._queues[queue.prefix]
+        self._unfilled.pop(queue, None)
+        self._stop_timer(queue)
+        queue.idle_timer.cancel()
+        self.places.release(queue.identity)
+        self._clear(queue)
+
+    def _clear(self, queue: RunQueue) -> None:
+        if not self._freeing:
+            self._loop.call_soon(self._free_some)
+        self._freeing.append(queue.clear())
+
+    def _free_some(self) -> None:
+        try:
+            next(self._freeing[0])
+        except StopIteration:
+            self._freeing.popleft()
+        if self._freeing:
+            self._loop.call_soon(self._free_some)
+
+    def _all(self) -> Iterator[RunQueue]:
+        return (queue for versions in self._queues.values() for queue in versions.values())
+
+    def _of(self, prefixes: list[str]) -> list[RunQueue]:
+        queues = self._queues
+        return [one for prefix in prefixes if prefix in queues for one in queues[prefix].values()]
+
+    def _fill_soon(self, queue: RunQueue) -> None:
+        self._unfilled[queue] = None
+        if self._filling is None or self._filling.done():
+            self._filling = self._loop.create_task(self._fill())
+
+    async def _fill(self) -> None:
+        """Scan the unfinished transactions once for all new queues, however many there are."""
+        while self._unfilled:
+            new, self._unfilled = self._unfilled, {}
+            lists = self._machine.transactions.stored.lists
+            numbers = [number for state in LISTED for number in lists[state].rows]
+            began, work = self.now(), 0
+            for number in numbers:
+                work += 1 + self._add_to_new(new, number, began)
+                if work >= SCANNED_PER_TURN:
+                    work = 0
+                    await asyncio.sleep(0)
+            for queue in new:
+                queue.is_filled = queue not in self._unfilled
+
+    def _add_to_new(self, new: Container[RunQueue], number: int, due_since: float) -> int:
+        """Put a transaction into those new queues that lack it. Return their number."""
+        record, added = self._machine.runs.unfinished(number), 0
+        for prefix in () if record is None else self._runs.prefixes(number, record):
+            queues = [one for one in self._of([prefix]) if one in new and number not in one]
+            if queues and self._has_no_holder(prefix, number):
+                self._schedule(queues, number, due_since)
+                added += len(queues)
+        return added
+
+    # Runs.
+
+    def _has_no_holder(self, prefix: str, number: int) -> bool:
+        runs = self._machine.runs
+        return runs.is_free(prefix, number) or runs.is_closed(prefix, number)
+
+    def _changed(self, number: int, prefixes: list[str]) -> None:
+        for prefix in prefixes:
+            if (versions := self._queues.get(prefix)) is None:
+                continue
+            if self._has_no_holder(prefix, number):
+                self._schedule(versions.values(), number)
+            else:
+                for queue in versions.values():
+                    queue.discard(number)
+
+    def _schedule(
+        self, queues: Iterable[RunQueue], number: int, due_since: float = math.inf
+    ) -> None:
+        """Put a run without a holder into queues, for when the first of its functions is due.
+
+        Args:
+            due_since: its place in a queue if it is due already; by default, the last.
+        """
+        record = self._machine.transactions.table[number]
+        now, time = self.now(), self._machine.clock + self._clock_lag()
+        ends = list(self._runs.handover_times(number, record))
+        failures = self._runs.failures(number, record)
+        for queue in queues:
+            delay, first = math.inf, ""
+            for step, end in ends:
+                seconds = max(end - time, 0) / 1000
+                if not queue.knows(step) and calls_function(step, record.decision):
+                    seconds += UNKNOWN_STEP_DELAY
+                if seconds < delay:
+                    delay, first = seconds, step
+            if self._machine.runs.is_closed(queue.prefix, number):
+                delay = max(delay, CLOSED_RECHECK)
+            if first:
+                due = now + delay if delay else min(now, due_since)
+                queue.put(Due(due, number, first, failures))
+                self._serve_at(queue, due)
+
+    def take(self, queue: RunQueue) -> Due | None:
+        """Remove a run that is due and free, if there is one. Call `put_back` after its claim."""
+        now = self.now() + TIMER_SLACK
+        for _ in range(SKIPPED_PER_TURN):
+            due = queue.first()
+            if due is None or due.time > now:
+                break
+            queue.discard(due.number)
+            if self._machine.runs.is_free(queue.prefix, due.number) and self.is_current(due):
+                return due
+            if self._has_no_holder(queue.prefix, due.number):
+                self._schedule([queue], due.number)
+        return None
+
+    def is_current(self, due: Due) -> bool:
+        """Return whether no failure, which has no event, has delayed a run since it was queued."""
+        record = self._machine.runs.unfinished(due.number)
+        return record is not None and self._runs.failures(due.number, record) == due.failures
+
+    def put_back(self, queue: RunQueue, choice: Choice) -> None:
+        """Return a run to its place, unless it has been locked or queued again."""
+        if not isinstance(choice, Due) or choice.number in queue:
+            return
+        if self._has_no_holder(queue.prefix, choice.number):
+            queue.put(choice)
+            self._serve_at(queue, choice.time)
+
+    # Claims.
+
+    async def wait(self, queue: RunQueue, session: int, seconds: float, identity: str) -> Choice:
+        """Wait for a run to claim. Call `put_back` after that claim. Raises Overloaded."""
+        if not queue.has_waiters and (due := self.take(queue)) is not None:
+            return due
+        if not queue.is_filled or queue.first_time() <= self.now():  # `take` skips only so many
+            seconds = max(seconds, FIRST_WAIT)
+        if seconds <= 0:
+            return None
+        if not self.places.take(identity):
+            raise too_many_waiters()
+        future: asyncio.Future[Choice] = self._loop.create_future()
+        timeout = self._loop.call_later(seconds, _time_out, future)
+        queue.add_waiter(session, future)
+        self.waiters += 1
+        self._serve_at(queue, queue.first_time())
+        try:
+            return await future
+        except asyncio.CancelledError:
+            if future.done() and not future.cancelled():
+                self.put_back(queue, future.result())
+            raise
+        finally:
+            timeout.cancel()
+            queue.remove_waiter(session, future)
+            queue.used_at = self._loop.time()
+            self.waiters -= 1
+            self.places.release(identity)
+
+    def announce(self, key: str, first_step: str) -> None:
+        """Let a waiting claim share the entry of a run that is about to begin."""
+        if self.waiters and self._machine.transactions.stored.keys.get(key) is None:
+            for queue in self._of(saga_prefixes(key)):
+                if queue.knows(first_step) and queue.first_time() > self.now() and queue.wake(key):
+                    return
+
+    def _serve_at(self, queue: RunQueue, time: float) -> None:
+        """Make sure that the waiting claims are served at this time, or before."""
+        if queue.has_waiters and time < queue.fires_at:
+            self._stop_timer(queue)
+            queue.fires_at = time
+            if (delay := time - self.now()) > 0:
+                queue.timer = self._loop.call_later(delay, self._serve, queue)
+            else:
+                queue.timer = self._loop.call_soon(self._serve, queue)
+
+    def _stop_timer(self, queue: RunQueue) -> None:
+        if queue.timer is not None:
+            queue.timer.cancel()
+        queue.timer = None
+        queue.fires_at = math.inf
+
+    def _serve(self, queue: RunQueue) -> None:
+        self._stop_timer(queue)
+        for _ in range(WOKEN_PER_TURN):
+            if not queue.has_waiters or (due := self.take(queue)) is None:
+                break
+            if not queue.wake(due):
+                self.put_back(queue, due)
+        self._serve_at(queue, queue.first_time())
+
+    # Notifications.
+
+    def snapshot_installed(self) -> None:
+        """Add the runs that have become due in the entries that a snapshot has skipped."""
+        for queue in self._all():
+            self._clear(queue)
+            self._fill_soon(queue)
+
+    def close(self) -> None:
+        """End all waits."""
+        if self._filling is not None:
+            self._filling.cancel()
+        for queue in self._all():
+            self._stop_timer(queue)
+            while queue.wake(None):
+                pass
+
+
+def _time_out(future: asyncio.Future[Choice]) -> None:
+    if not future.done():
+        future.set_result(None)

@@ -1,0 +1,369 @@
+"""When the runs of `Saga`s last advanced, and when their workers last took one that had waited.
+
+The replicated state has the time of a run's begin, of its failures and of its lock's grant, but not
+of its votes, acknowledgements and releases. This node therefore notes the cluster time at which it
+applies them. Snapshots carry these notes, so all nodes know the same ages; see `machine.run_notes`.
+
+A backup has no notes, and neither has a snapshot below feature level 10. The changes in such a
+snapshot count from its time. Those ages are lower bounds; see `SagaRuns.unobserved`.
+
+A saga whose runs advance may still have no worker, because `Saga.run` executes its own run. But
+`run` takes the lock at once. Only a worker takes a run that has been waiting.
+
+The same observations tell when a run may be handed to a worker; see `handover_times`.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from raftcoord.commands import RUN_CLAIMS
+from raftcoord.machine.events import Event, LockReleased
+from raftcoord.machine.locks.grants import Grant
+from raftcoord.machine.machine import PRIORITY_GRACE, Machine
+from raftcoord.machine.run_notes import RunNotes, RunTimes
+from raftcoord.machine.transactions.options import DEFAULTS
+from raftcoord.machine.transactions.records import Transaction
+from raftcoord.server.retries import Backoff
+from raftcoord.server.runs.saga_names import FORGETTING, saga_prefixes
+from raftcoord.shared.saga_hooks import is_hook, next_to_apply
+
+WAITED: Final = 10_000
+"""Milliseconds after which a due run is left to workers. `Saga.run` polls at least every 5 s."""
+MAX_SAGAS: Final = 10_000
+"""Sagas whose workers are remembered; the least recently active one is dropped."""
+REPEATED_DEATHS: Final = 3
+"""Number of holders that must die in one function before health names it as the cause."""
+SHORTEST_BACKOFF: Final = 0.75
+"""Fraction of an interval that a worker's jitter leaves at least."""
+LEFT_TO_CALLER: Final = 500
+"""Milliseconds in which `Saga.run` locks its run, after the begin and after each backoff."""
+DELAYED_DEATHS: Final = 2
+SPREAD_LEASES: Final = 3
+"""From this many deaths in a row on, a run rests for a random part of so many leases. The runs of a
+killed worker would otherwise come back together, and all die again with the one that kills it."""
+TRANSACTION_CHANGES: Final = frozenset(
+    f"transaction.{word}" for word in ("progress", "decided", "finished", "forgotten", "due")
+)
+_OUTSIDE_ABORTS: Final = ("rollback", "timeout")
+"""Reasons of the decisions that can occur while a step is still running."""
+
+
+class Execution(NamedTuple):
+    """The step or undo that a run's holder executes.
+
+    Attributes:
+        began: its cluster time. After a rollback, the step in progress and its undo count as one,
+            because the cluster learns nothing between them.
+        due: cluster time at which the run had become due for this holder.
+    """
+
+    step: str
+    began: int
+    due: int
+
+
+class SagaRuns:
+    """This node's observations of the unfinished runs. All times are cluster times.
+
+    Args:
+        clock_lag: `Gateway.clock_lag`.
+
+    Attributes:
+        on_change: called with the id and the prefixes of a run that has changed or finished.
+    """
+
+    def __init__(self, machine: Machine, clock_lag: Callable[[], int]) -> None:
+        self.on_change: Callable[[int, list[str]], None] = lambda number, prefixes: None
+        self._machine = machine
+        self._clock_lag = clock_lag
+        self._times: dict[int, RunTimes] = {}
+        self._served: dict[str, int] = {}
+        self._complete_since = 0
+        self.snapshot_installed()
+        machine.run_notes = lambda: RunNotes(self._complete_since, self._times, self._served)
+
+    # Notifications.
+
+    def begun(self, number: int) -> None:
+        """Note the begin of a transaction in the last entry."""
+        if (times := self._observe(number)) is not None:
+            times.holders = 0
+            times.grace = LEFT_TO_CALLER
+            times.rests_until = self._entry_time() + times.grace
+            self.on_change(number, times.prefixes)
+
+    def note(self, event: Event) -> None:
+        """Note one of the `TRANSACTION_CHANGES`, or a grant or release, of the last entry."""
+        if event.kind in TRANSACTION_CHANGES:
+            self._transaction_changed(event)
+        else:
+            self._lock_changed(event)
+
+    def _observe(self, number: int) -> RunTimes | None:
+        """Return the times of an unfinished run, to be updated. Forget those of a finished one."""
+        if number not in self._times:
+            record = self._machine.transactions.table.rows.get(number)
+            if not (record and record.key and (prefixes := self.prefixes(number, record))):
+                return None
+            self._times[number] = self._times_of(number)
+            self._times[number].prefixes = prefixes
+        elif self._machine.runs.unfinished(number) is None:
+            self.on_change(number, self._times.pop(number).prefixes)
+            return None
+        return self._times[number]
+
+    def _transaction_changed(self, event: Event) -> None:
+        number = int(event.key)
+        if (times := self._observe(number)) is None:
+            return
+        times.idle_holders = 0
+        if event.kind == "transaction.due":
+            times.rests_until = times.grace = 0
+            if self._is_first_retry(number):  # a further one must not hide that no worker came
+                times.retried = self._entry_time()
+        else:
+            times.changed = self._entry_time()
+            if not (event.kind == "transaction.decided" and event.data.reason in _OUTSIDE_ABORTS):
+                times.advanced = times.changed
+                times.deaths = 0
+            if times.deaths < DELAYED_DEATHS:
+                times.rests_until = 0
+        self.on_change(number, times.prefixes)
+
+    def _is_first_retry(self, number: int) -> bool:
+        transactions = self._machine.transactions
+        failures = transactions.callbacks.failures.of(number, transactions.table[number].names())
+        return any(failure.retry_requests == 1 for failure in failures.values())
+
+    def _lock_changed(self, event: Event) -> None:
+        name = event.key
+        prefix = name.rstrip("0123456789")
+        if prefix == name:
+            return
+        number = int(name[len(prefix) :])
+        times = self._observe(number)
+        if times is None or prefix not in times.prefixes:
+            return
+        record = self._machine.transactions.table[number]
+        if event.kind == "lock.granted":
+            times.lease = event.data.reply.expires_in
+            self._granted(number, record, times, prefix)
+        else:
+            self._released(number, record, times, event.data)
+            self.on_change(number, times.prefixes)
+
+    def _granted(self, number: int, record: Transaction, times: RunTimes, prefix: str) -> None:
+        now = self._entry_time()
+        if times.holders is not None:
+            times.holders += 1
+        times.due = min(self.due(number, record)[0], now)
+        times.idle_holders += 1
+        times.is_locked_after_decision = record.decision is not None
+        if now - times.due >= WAITED and self.grant(number, [prefix]) is not None:
+            self._served.pop(prefix, None)
+            self._served[prefix] = now
+            if len(self._served) > MAX_SAGAS:
+                del self._served[next(iter(self._served))]
+
+    def _released(
+        self, number: int, record: Transaction, times: RunTimes, end: LockReleased
+    ) -> None:
+        now = times.changed = self._entry_time()
+        times.rests_until = 0
+        if (failures := self.failures(number, record)) != times.failures:
+            times.failures = failures
+            times.idle_holders = 0
+        if end.reason == "released":
+            # A worker that stops does this once. One whose votes are rejected would do it for ever.
+            if times.idle_holders:
+                times.rests_until = now + round(1000 * Backoff().interval(times.idle_holders))
+            return
+        times.idle_holders = 0
+        if end.reason == "cancelled":  # no process has learned of that grant
+            return
+        if not self._has_deaths(number, record, times):
+            times.deaths = 0
+            times.first_death = now
+        times.deaths += 1
+        if times.deaths >= DELAYED_DEATHS:
+            times.rests_until = now + round(_scatter(end.token) * SPREAD_LEASES * times.lease)
+
+    def _entry_time(self) -> int:
+        """Return the time of the last entry. A priority command leaves the clock behind it."""
+        return self._machine.clock + min(self._clock_lag(), PRIORITY_GRACE)
+
+    def snapshot_installed(self) -> None:
+        """Continue the snapshot's notes. Without any, let the skipped changes count from now."""
+        notes = self._machine.take_loaded_notes()
+        if notes is None:
+            notes = RunNotes(self._machine.clock, times={}, served=self._served)
+        self._complete_since, self._times, self._served = notes
+
+    # Reads.
+
+    def prefixes(self, number: int, record: Transaction) -> list[str]:
+        """Return the `saga_prefixes` of an unfinished run; none for any other transaction."""
+        if record.key is None or record.forget_at is not None or record.forgotten:
+            return []
+        transactions = self._machine.transactions
+        found = saga_prefixes(record.key)
+        if not found or record.decide != "auto" or transactions.progress.ask(number) != "in_order":
+            return []
+        return [] if transactions.callbacks.pending(number, record.names()) else found
+
+    def grant(self, number: int, prefixes: list[str]) -> Grant | None:
+        """Return the grant of the process that executes a run, or None."""
+        for prefix in prefixes:
+            found = self._machine.locks.first_grant(f"{prefix}{number}")
+            if found is not None and found[1].meta != FORGETTING:
+                return found[1]
+        return None
+
+    def holders(self, number: int) -> int | None:
+        """Return how often an unfinished run has been locked, if this node knows that."""
+        times = self._times.get(number)
+        return None if times is None else times.holders
+
+    def served(self, prefix: str) -> int | None:
+        """Return when a worker of a saga last took a run that had waited, or None."""
+        return self._served.get(prefix)
+
+    def unobserved(self, number: int) -> tuple[int, int] | None:
+        """Return the span of a run's life that the notes miss, unless it has advanced since."""
+        begun = self._machine.transactions.progress.table[number].begun
+        times = self._times.get(number)
+        has_advanced = times is not None and times.advanced > self._complete_since
+        if has_advanced or begun >= self._complete_since:
+            return None
+        return begun, self._complete_since
+
+    def due(self, number: int, record: Transaction) -> tuple[int, str]:
+        """Return from when a run without a holder is due, and its step that is due first."""
+        ends = {
+            name: self._end_of_backoff(number, record, name) for name in self._next(number, record)
+        }
+        step = min(ends, key=ends.__getitem__, default="")
+        times = self._times_of(number)
+        rested = times.rests_until if times.deaths >= DELAYED_DEATHS else 0
+        return max(times.changed, rested, ends.get(step, 0)), step
+
+    def handover_times(self, number: int, record: Transaction) -> Iterator[tuple[str, int]]:
+        """Yield each of the next functions of an unlocked run, and when a worker may call it."""
+        transactions = self._machine.transactions
+        times = self._times.get(number)
+        rested = 0 if times is None else times.rests_until
+        grace = 0 if times is None else times.grace
+        names = self._next(number, record)
+        if record.decision is None:  # the vote of a hook needs no function
+            names = [name for name in record.missing() if not is_hook(name)][:1] or names
+        for name in names:
+            end = 0
+            failure = transactions.callbacks.failures.table.get((number, name))
+            if failure is not None and not failure.retry_requests:
+                backoff = Backoff.of(transactions.options(number))
+                share = 1 - (1 - SHORTEST_BACKOFF) * _scatter(number + failure.time)
+                delay = round(1000 * share * backoff.interval(failure.attempts))
+                end = failure.time + delay + grace
+            yield name, max(rested, end)
+
+    def failures(self, number: int, record: Transaction) -> int:
+        """Return a number that changes with each failure that is recorded for a run."""
+        table = self._machine.transactions.callbacks.failures
+        if not table.table.rows:
+            return 0
+        return sum(one.attempts for one in table.of(number, record.names()).values())
+
+    def execution(self, number: int, record: Transaction, grant: Grant) -> Execution:
+        """Return the step or undo that the holder of a run's lock is executing."""
+        times = self._times_of(number)
+        backoffs = {
+            name: self._backoff(number, record, name) for name in self._next(number, record)
+        }
+        began = max(grant.since, times.advanced, *(failed for failed, _ in backoffs.values()))
+        due = (
+            name
+            for name, (failed, end) in backoffs.items()
+            if failed + SHORTEST_BACKOFF * (end - failed) <= began
+        )
+        # `work(once=True)` ignores the backoff, so it may execute a step that is not due.
+        return Execution(next(due, next(iter(backoffs), "")), began, times.due)
+
+    def interrupted_step(self, number: int, record: Transaction) -> str | None:
+        """Return the step that a locked run's holder may still execute despite an abort, or None.
+
+        The holder reports nothing between the end of that step and the end of its undo.
+        """
+        if record.reason not in _OUTSIDE_ABORTS or self._times_of(number).is_locked_after_decision:
+            return None
+        unvoted = (one for one in record.participants if not one.vote and not is_hook(one.name))
+        step = next(unvoted, None)
+        if step is None or step.acked:
+            return None
+        undo_failed, _ = self._backoff(number, record, step.name)
+        return None if undo_failed else step.name
+
+    def repeated_since(self, number: int, record: Transaction) -> int | None:
+        """Return since when one holder after another has died in a run's function, or None."""
+        times = self._times_of(number)
+        is_repeated = times.deaths >= REPEATED_DEATHS and self._has_deaths(number, record, times)
+        return times.first_death if is_repeated else None
+
+    def _has_deaths(self, number: int, record: Transaction, times: RunTimes) -> bool:
+        """Return whether no function has succeeded or failed since `first_death`."""
+        failures = (self._backoff(number, record, name)[0] for name in self._next(number, record))
+        return times.deaths > 0 and max(failures, default=0) < times.first_death
+
+    def _times_of(self, number: int) -> RunTimes:
+        if (times := self._times.get(number)) is not None:
+            return times
+        since = advanced = begun = self._machine.transactions.progress.table[number].begun
+        if begun < self._complete_since:
+            since = self._complete_since
+            if not _is_at_first_step(self._machine.transactions.table[number]):
+                advanced = since
+        return RunTimes([], changed=since, advanced=advanced, due=since, retried=since)
+
+    def _next(self, number: int, record: Transaction) -> list[str]:
+        """Return the next step of an undecided run, or the next participants of a decided one."""
+        if record.decision is None:
+            return record.missing()[:1]
+        pending = [one.name for one in record.participants if not one.acked]
+        options = self._machine.transactions.progress.options.get(number) or DEFAULTS
+        return next_to_apply(pending, record.decision, in_order=options.undo == "in_order")
+
+    def _end_of_backoff(self, number: int, record: Transaction, name: str) -> int:
+        """Return when the backoff of a step or its undo ends, by itself or by a retry; or 0."""
+        _, end = self._backoff(number, record, name)
+        failure = self._machine.transactions.callbacks.failures.table.get((number, name))
+        # Below that level, a retry has no event, so its time is unknown.
+        if failure is not None and failure.retry_requests and self._machine.level >= RUN_CLAIMS:
+            return min(end, self._times_of(number).retried)
+        return end
+
+    def _backoff(self, number: int, record: Transaction, name: str) -> tuple[int, int]:
+        """Return the last failure of a step or its undo, and the end of its backoff; or zeros."""
+        transactions = self._machine.transactions
+        history = transactions.progress.attempts.get((number, name))
+        if history is None:
+            return 0, 0
+        failed = [one for one in history.attempts if one.failed and one.decision == record.decision]
+        if not failed:
+            return 0, 0
+        counted = transactions.callbacks.failures.table.get((number, name))  # from level 7 on
+        backoff = Backoff.of(transactions.progress.options.get(number) or DEFAULTS)
+        interval = backoff.interval(len(failed) if counted is None else counted.attempts)
+        return failed[-1].time, failed[-1].time + round(interval * 1000)
+
+
+def _is_at_first_step(record: Transaction) -> bool:
+    """Return whether the replicated state shows that no function of a run has ended yet."""
+    has_voted = any(one.vote and not is_hook(one.name) for one in record.participants)
+    return record.decision is None and not has_voted
+
+
+def _scatter(number: int) -> float:
+    """Return a fraction below 1 that is far from those of nearby numbers, and equal on all nodes.
+
+    Source: Knuth, The Art of Computer Programming, volume 3, §6.4, Fibonacci hashing.
+    """
+    return (number * 0x9E3779B9 & 0xFFFFFFFF) / (1 << 32)
