@@ -30,7 +30,7 @@ def check_responses(history: History) -> Iterator[Violation]:
         error = ERRORS.get(item.slug or "")
         blamed = error is not None and error.blame == "caller" and item.slug not in ALLOWED
         blamed = blamed and not (item.kind.startswith(RIGHTS) and item.status in (401, 403, 404))
-        blamed = blamed and not (_is_below_claims(item) or _is_forbidden_worker(item))
+        blamed = blamed and not _is_forbidden_worker(item)
         wrong = blamed or item.slug == "internal-error"
         nameless = not item.ok and error is None
         if wrong or nameless:
@@ -60,13 +60,7 @@ def check_coverage(history: History) -> Iterator[Violation]:
 def _may_stay_rejected(item: Operation) -> bool:
     """Return whether a full budget or a low feature level rejected it; both can last a run."""
     is_full = item.slug == "limit-reached" and item.answer.get("reason") in ("memory", "share")
-    return is_full or item.slug == "upgrade-unfinished" or _is_below_claims(item)
-
-
-def _is_below_claims(item: Operation) -> bool:
-    """Return whether a claim got the error that tells a client to list the runs instead."""
-    is_missing = item.kind == "run.claim" and item.slug == "not-found"
-    return is_missing and "feature level" in item.answer.get("detail", "")
+    return is_full or item.slug == "upgrade-unfinished"
 
 
 def _is_forbidden_worker(item: Operation) -> bool:

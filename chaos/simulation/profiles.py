@@ -47,8 +47,7 @@ class Profile(Struct, frozen=True):
         crowd: run `overload` for `seconds`, instead of workloads and faults.
         sizes: fixed fields of `Sizes`; the seed draws the others.
         extra_faults: fault → weight, added to the drawn mix.
-        old: feature levels of old builds. If any, all members start with the one that the seed
-            picks.
+        old: whether all members start with the previous release's build.
         auth: enable access control. Clients use HTTP or the stream, and send the operator's
             credential by default.
         start: how the cluster begins: with `--init`, with `--auto`, or from a backup.
@@ -75,7 +74,7 @@ class Profile(Struct, frozen=True):
     crowd: bool = False
     sizes: dict[str, int] = {}
     extra_faults: dict[str, int] = {}
-    old: tuple[int, ...] = ()
+    old: bool = False
     auth: bool = False
     start: Beginning = "init"
     lasting_syncs: tuple[float, ...] = (0.0, 0.0, 0.0, 0.0, 0.02, 0.1, 0.3, 0.8)
@@ -96,7 +95,7 @@ PROFILES = {
         spares=1,
         workloads=(*WORKLOADS, "chaos.workloads.upgrades:Upgrades", SAGAS, "keys"),
         extra_faults={"upgrade": 40, "downgrade": 6, "move": 6, "move_all": 2},
-        old=(1, 3, 4),
+        old=True,
     ),
     "sagas": Profile("sagas", workloads=(SAGAS,), sizes={"tracked": 200_000, "results": 60}),
     "runs": Profile(

@@ -25,7 +25,6 @@ from chaos.simulation.profiles import (
 )
 from chaos.simulation.settings import with_drawn_settings
 from chaos.workloads import WORKLOADS
-from raftcoord.commands import RUN_CLAIMS
 
 SECONDS = 8.0
 LOAD = 20.0
@@ -97,11 +96,9 @@ def swarm_profile(seed: int) -> Profile:
     workloads, faults, sizes = _workloads(rng, theme), _faults(rng, theme), _sizes(rng)
     if len(workloads) < MAX_WORKLOADS and Random(f"{seed}/partitions").random() < theme.partitions:
         workloads += (PARTITIONS,)
-    old, runs_rng = base.old, Random(f"{seed}/runs")
+    runs_rng = Random(f"{seed}/runs")
     if len(workloads) < MAX_WORKLOADS and runs_rng.random() < theme.runs:
         workloads += (RUNS,)
-        if old and runs_rng.random() < 0.5:  # the upgrade that brings nothing but claims
-            old = (RUN_CLAIMS - 1,)
     ways: tuple[ClientMode, ...] = ("http", "stream", *(() if base.auth else ("direct",) * 6))
     pause = rng.choice((0.3, 0.5, 1.0))
     if rng.random() < 0.4:  # this fault harms no node, so it can come on top of the others
@@ -115,7 +112,6 @@ def swarm_profile(seed: int) -> Profile:
         pause=pause,
         sync=SLOW_SYNC if rng.random() < 0.2 else base.sync,
         workloads=workloads,
-        old=old,
         way=rng.choice(ways),
         faults=faults,
         extra_faults={},

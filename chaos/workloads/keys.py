@@ -74,7 +74,7 @@ class Keys(SessionWorkload):
         result = await self.agent.ask(kind, **arguments)
         if result.ok and kind == "key.put":
             self._versions[arguments["key"]] = result.answer["version"]
-        elif result.slug in ("upgrade-unfinished", "limit-reached"):
+        elif result.slug == "limit-reached":
             await self.agent.pause(1.0)
         return result
 

@@ -1,12 +1,9 @@
 """The command that records a backup, so that every node knows the age of the last one."""
 
 from collections.abc import Iterable
-from typing import ClassVar, Final
+from typing import ClassVar
 
 from raftcoord.commands.base import Command, Need, Reply
-
-BACKUPS_RECORDED: Final = 4
-"""Feature level from which backups can be recorded."""
 
 MAY_BACK_UP = Need("admin", "backups")
 """The permission to download and record backups. A rule `read *` must not grant it: a backup also

@@ -1,8 +1,8 @@
 """How feature level 1 stores refusals: with their sentences, as version 0.1.0a worded them.
 
-While the log is at level 1, older builds may be members. Their state, and so the digest of it, has
-to be the same to the byte, also after a snapshot from a newer node, and in a node that goes back to
-the older build. Change nothing here; delete it with the support for level 1.
+A node replays the journals of that version, and must reach the same state. The length of a stored
+error counts towards `STORED_ANSWER_BYTES`, so another wording could change which replies are kept,
+and with that the outcome of a later retry. Change nothing here.
 """
 
 from collections.abc import Callable, Mapping

@@ -15,7 +15,7 @@ Number = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
 
 MAX_MARK = 16_384
-"""Maximum characters in a mark. Builds of feature level 1 accept 256, enough for one command."""
+"""Maximum characters in a mark."""
 
 Id = tuple[Annotated[int, msgspec.Meta(ge=0)], Number]
 """Request id: (number of the sender's process run, counter)."""
@@ -31,8 +31,7 @@ class PreVoteRequest(Message, frozen=True, tag="pre-vote-request"):
     """Query whether the receiver would vote for the sender in `next_term` (dissertation §9.6).
 
     Attributes:
-        asked_at: the sender's monotonic time in seconds, which the response repeats. Older builds
-            neither send nor repeat it.
+        asked_at: the sender's monotonic time in seconds, which the response repeats.
     """
 
     next_term: Number
@@ -60,8 +59,8 @@ class Vote(Message, frozen=True, tag="vote"):
     """Durable vote for the receiver in `term`.
 
     Attributes:
-        last_term, last_index: repeat those of the request. Builds before 0.5.0 omit them.
-        time: a cluster time that the candidate may continue, or 0. Builds before 0.6.0 omit it.
+        last_term, last_index: repeat those of the request.
+        time: a cluster time that the candidate may continue, or 0.
     """
 
     last_term: Number = 0
@@ -75,12 +74,11 @@ class Append(Message, frozen=True, tag="append", omit_defaults=True):
     Attributes:
         entries: (term, command) pairs in log order.
         round: echoed in the response, to confirm leadership for reads.
-        time: the leader's cluster time in ms, from which the next leader may continue. Before
-            0.5.0, it is 0 until the leader's clock has started.
+        time: the leader's cluster time in ms, from which the next leader may continue.
         frees: the leader has appended a command that may free disk space. A follower with a full
-            disk accepts the entries as far as its present file has space. Older builds ignore it.
+            disk accepts the entries as far as its present file has space.
         unheard: the receiver's responses do not reach the leader. It then grants pre-votes, because
-            it is of no use to this leader. Only empty appends say so. Older builds ignore it.
+            it is of no use to this leader. Only empty appends say so.
     """
 
     round: Number
@@ -121,10 +119,10 @@ class AppendAnswer(Message, frozen=True, tag="append-answer"):
         matched: False if the response carries no log information, as after a `Heartbeat`.
         carried: whether the append contained entries.
         idle: no client is waiting at the sender, so its appends may be deferred.
-        crowded: the sender's log grows faster than it writes snapshots. Older builds ignore it.
-        sync_seconds: the sender's `Core.sync_seconds`. Older builds neither send nor read it.
-        hangs: the sender's `Core.disk_hangs`. Older builds fall silent instead, and ignore it.
-        lacks_file: the sender's next journal file is missing. Older builds ignore it.
+        crowded: the sender's log grows faster than it writes snapshots.
+        sync_seconds: the sender's `Core.sync_seconds`.
+        hangs: the sender's `Core.disk_hangs`.
+        lacks_file: the sender's next journal file is missing.
     """
 
     round: Number
@@ -172,10 +170,7 @@ class TimeoutNow(Message, frozen=True, tag="timeout-now"):
 
 
 class Forward(Message, frozen=True, tag="forward", omit_defaults=True):
-    """Proposal that a follower forwards to the leader. See `Node.propose` for the fields.
-
-    Older builds also send the field `gather`, which is ignored.
-    """
+    """Proposal that a follower forwards to the leader. See `Node.propose` for the fields."""
 
     id: Id
     payload: bytes
@@ -231,18 +226,18 @@ class Join(Message, frozen=True, tag="join"):
 
 
 class Rejoin(Join, frozen=True, tag="rejoin"):
-    """Request of a restarted node to be added again if it was removed. Older builds ignore it."""
+    """Request of a restarted node to be added again if it was removed."""
 
 
 class Moved(Message, frozen=True, tag="moved"):
-    """Announcement of addresses that differ from those in the log. Older builds ignore it."""
+    """Announcement of addresses that differ from those in the log."""
 
     peer: str
     http: str
 
 
 class Survey(Message, frozen=True, tag="survey"):
-    """Query for the voters that the receiver sees as available. Older builds ignore it."""
+    """Query for the voters that the receiver sees as available."""
 
     round: Number
 
@@ -262,7 +257,7 @@ class SurveyAnswer(Message, frozen=True, tag="survey-answer"):
 
 
 class Version(Message, frozen=True, tag="version"):
-    """Announcement of the sender's version of raftcoord. Sent only to builds from 0.8.0 on."""
+    """Announcement of the sender's version of raftcoord."""
 
     version: Annotated[str, msgspec.Meta(max_length=256)]
 

@@ -82,6 +82,11 @@ class CoreSettings:
         """Highest feature level that this build can apply."""
         return 1 if self.features is None else self.features.known
 
+    @property
+    def lowest_level(self) -> int:
+        """Feature level that a peer must support."""
+        return 1 if self.features is None else self.features.lowest
+
 
 @dataclass(frozen=True)
 class NodeSettings:

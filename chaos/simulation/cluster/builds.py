@@ -1,6 +1,6 @@
-"""Old builds and a new build of the server, for rolling upgrades.
+"""The previous and the new build of the server, for rolling upgrades.
 
-All run the same code and differ only in the highest feature level they support. The new build
+Both run the same code and differ only in the highest feature level they support. The new build
 treats a session's `meta` as a field introduced by its last level, so the log must not contain that
 field until every member is upgraded.
 """
@@ -15,8 +15,7 @@ from raftcoord.errors import UpgradeUnfinished
 if TYPE_CHECKING:
     from raftcoord.server.gateway.gateway import Gateway, Sent
 
-OLD_BUILDS = {level: Levels(*LEVELS.steps[:level]) for level in range(1, LEVELS.highest)}
-"""Highest feature level → build."""
+OLD = Levels(*LEVELS.steps[: LEVELS.lowest_served])
 NEW = Levels(*LEVELS.steps[:-1], {**LEVELS.steps[-1], "session.open": Change(2, ("meta",))})
 
 ORDINARY = OpenSession(5_000)

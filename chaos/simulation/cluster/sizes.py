@@ -43,7 +43,7 @@ class Sizes(Struct, frozen=True):
         starts: requests that a node starts per turn.
         start_bytes: size of the queue in which the others wait.
         retention: milliseconds for which a decided transaction is kept.
-        tracked: bytes for all transactions; below level 4, for those with `ask` or callbacks.
+        tracked: bytes for all transactions.
         results: bytes for the results of one transaction.
         feed: events that are kept for watches.
         stale_timers: moved or cancelled deadlines from which the machine rebuilds its heap.
@@ -102,16 +102,6 @@ class Sizes(Struct, frozen=True):
             (start_queue, "STARTS_PER_TURN", self.starts),
             (start_queue, "CAPACITY", self.start_bytes),
             (TransactionBounds, "RETENTION", self.retention),
-            (
-                TransactionBounds,
-                "TRACKED_BYTES",
-                min(self.tracked, TransactionBounds.TRACKED_BYTES),
-            ),
-            (
-                TransactionBounds,
-                "RESULTS_BYTES",
-                min(self.results, TransactionBounds.RESULTS_BYTES),
-            ),
             (TransactionBounds, "STEP_RESULTS_BYTES", self.results),
             (BudgetBounds, "MEMORY_LIMITS", limits),
             (KeyBounds, "KEY_HISTORY", self.key_history),

@@ -81,7 +81,7 @@ def intruder(ctx: FaultContext) -> bool:
         return False
     port = world.hosts[target].peer_port
     incarnation, boot = (0, 1) if known is None else (known.incarnation, known.core.log.boot)
-    level = node.core.settings.supported_level  # an older build could be refused for its data
+    level = node.core.settings.supported_level  # a lower one would be refused for its release
     me = Identity(node.settings.cluster, name, incarnation, boot + rng.randrange(2), level)
     term = node.core.term + rng.choice(_TERMS_AHEAD)
     calls, seconds = rng.choice((1, 3, 10)), rng.uniform(0.5, 3.0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from chaos.simulation.cluster.builds import NEW
+from chaos.simulation.cluster.builds import NEW, OLD
 from chaos.simulation.faults.context import FaultContext, FaultRegistry
 from chaos.simulation.faults.data_loss import may_leave
 from chaos.simulation.faults.processes import restart, restart_after
@@ -136,7 +136,7 @@ _GRACEFUL_SHARE = 0.7
 def upgrade(ctx: FaultContext) -> bool:
     """Restart one old node with the new build."""
     world = ctx.world
-    old = [name for name, member in world.members.items() if member.levels is world.old_build]
+    old = [name for name, member in world.members.items() if member.levels is OLD]
     return bool(old) and _switch_build(ctx, ctx.rng.choice(sorted(old)), NEW)
 
 
@@ -148,7 +148,7 @@ def downgrade(ctx: FaultContext) -> bool:
     """
     world = ctx.world
     new = [name for name, member in world.members.items() if member.levels is NEW]
-    return bool(new) and _switch_build(ctx, ctx.rng.choice(sorted(new)), world.old_build)
+    return bool(new) and _switch_build(ctx, ctx.rng.choice(sorted(new)), OLD)
 
 
 def _switch_build(ctx: FaultContext, name: str, levels: Levels) -> bool:

@@ -50,7 +50,11 @@ def snapshot_for_entries(ctx: FaultContext) -> bool:
         if broadcast:
             replication._send_heartbeat(follower)
         if is_due:
-            core.hooks.send_snapshot(follower.node, withheld_index)
+            marker = core.log.snapshot
+            if marker is None or marker.index < withheld_index:
+                node.raft.snapshotter.take_snapshot()
+            else:
+                core.hooks.send_snapshot(follower.node)
         return False
 
     wrap(replication, "_replicate_to", withhold)
@@ -93,7 +97,7 @@ def _send_snapshot(leader: Node, name: str) -> None:
     core = leader.core
     # Like replication, skip a disconnected follower: only a disconnect cancels a transfer.
     if core.role == LEADER and (follower := peer_node(name)) in core.peers():
-        core.hooks.send_snapshot(follower, 1)
+        core.hooks.send_snapshot(follower)
 
 
 def _take_snapshots(ctx: FaultContext, names: Iterable[str]) -> None:

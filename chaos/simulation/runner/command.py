@@ -64,7 +64,7 @@ def register(
         choices=CHOICES,
         default=MIXED,
         help="three: three nodes; five: five nodes with membership changes; upgrade: a rolling"
-        " upgrade from feature level 1, 3 or 4; sagas: sagas, TCC and reliable messages; runs:"
+        " upgrade from the previous release; sagas: sagas, TCC and reliable messages; runs:"
         " workers that claim the runs of a saga; budget:"
         " memory limits that stay close to the use; keys: keys and their watches; partitions: rings"
         " with partitions; access: access control; mixed (default): one of these with a few of its"

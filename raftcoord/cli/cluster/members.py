@@ -25,7 +25,6 @@ from raftcoord.cli.shared.common import (
 )
 from raftcoord.client import Client, Unavailable
 from raftcoord.client.extensions import request
-from raftcoord.consensus.rules.levels import former_version
 from raftcoord.errors import Forbidden, Overloaded, Unauthenticated
 
 HAS_PROBLEMS = 1
@@ -175,7 +174,7 @@ def _version(member: dict[str, Any], views: list[View]) -> str | None:
     """Return a member's version. A leader before 0.8.0 reports none, but other members may."""
     listed = (one for view in views for one in view["members"] if one["id"] == member["id"])
     reported = next(filter(None, (one.get("version") for one in listed)), None)
-    return reported or former_version(member.get("knows_level"))
+    return reported
 
 
 def _unanswered_problems(member: dict[str, Any], responses: Responses) -> Iterator[str]:

@@ -221,6 +221,7 @@ def peer_transport(
         on_wake=on_wake,
         shape=shape,
         level=settings.core.supported_level,
+        lowest_level=settings.core.lowest_level,
         configured={name: PeerAddress.read(one.peer) for name, one in settings.members.items()},
         tls=tls,
     )

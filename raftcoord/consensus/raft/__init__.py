@@ -11,7 +11,8 @@
 - `surveys`: questions about the other members' connections.
 - `versions`: which version of raftcoord each member runs.
 - `repair`: replacement of damaged files from memory.
-- `first_command`, `identity`: the numbers that tell this cluster from others of the same name.
+- `opening`: the entries with which a leader founds the cluster or raises an old log.
+- `identity`: the numbers that tell this cluster from others of the same name.
 
 `interfaces` defines the protocols that the components call.
 

@@ -14,7 +14,6 @@ A candidate asks for votes while its own is being synced. Otherwise the others w
 for two syncs, and any campaign in that time would split the vote. If it crashes before the sync, it
 has counted no vote, and may campaign in the same term again. A vote for its first request may
 arrive then, and is valid unless damage has shortened the log. So each vote repeats the log's end.
-An older build's vote does not, so that build is asked only once the candidate's vote is durable.
 
 A vote takes two syncs, so that damage to it cannot pass for an incomplete write. Of two nodes that
 ask for pre-votes at once, the higher id yields. A late pre-vote does not count.
@@ -31,7 +30,6 @@ from raftcoord.consensus.rules.elections import (
     is_quorum,
     stagger,
 )
-from raftcoord.consensus.rules.levels import VOTE_WITH_LOG_END
 from raftcoord.consensus.transport.peers import PeerNode
 
 _NEVER = float("-inf")
@@ -179,23 +177,13 @@ class Elections:
         # The requests wait for the log that they describe, but not for the vote that follows it.
         end = core.last()
         request = msg.VoteRequest(term=core.term + 1, last_term=end.term, last_index=end.index)
-        older = [node for node in core.peers() if not self._repeats_log_end(node)]
         for node in core.peers():
-            if node not in older:
-                core.send_durable(node, request)
-        self._vote(request.term, core.me)
-        for node in older:
             core.send_durable(node, request)
+        self._vote(request.term, core.me)
         self.set_leader(None)
         self._votes = frozenset({core.me})
         core.reset_election_timer()
         self.count_votes()
-
-    def _repeats_log_end(self, node: PeerNode) -> bool:
-        """Return whether a peer's build is as new as this one, or has all fields of `Vote`."""
-        link = self._core.net.connection(node.id)
-        needed = min(VOTE_WITH_LOG_END, self._core.settings.supported_level)
-        return link is not None and link.level >= needed
 
     def _vote(self, term: int, candidate: str) -> None:
         core = self._core

@@ -118,8 +118,8 @@ class Hooks(Protocol):
     def send_appends(self, *, beat: bool) -> None:
         """Send the followers their missing entries."""
 
-    def send_snapshot(self, node: PeerNode, index: int) -> None:
-        """Send a snapshot that includes `index` to a follower that cannot get its next entries."""
+    def send_snapshot(self, node: PeerNode) -> None:
+        """Send a snapshot to a follower whose next entries are compacted."""
 
     def log_truncated(self, index: int) -> None:
         """Handle the deletion of the entries from `index` on."""

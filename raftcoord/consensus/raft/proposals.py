@@ -190,7 +190,7 @@ class Proposals:
         """Prepare for a new term as leader. Proposals wait until the no-op is applied."""
         self.writable = False
         self._advance_index = 0
-        self.raise_to, self.raised = 0, (0, 0)
+        self.raise_to = 0
         core = self._core
         heard = core.time_to_inherit(core.last().term)  # an idle leader has written no entry
         written = next(filter(None, (time_of(entry[0]) for entry in reversed(core.entries))), 0)

@@ -14,7 +14,6 @@ from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import LEADER, LOST, REGULAR, Core
 from raftcoord.consensus.raft.deferral import DeferredAppends
 from raftcoord.consensus.raft.elections import Elections
-from raftcoord.consensus.raft.first_command import FirstCommand
 from raftcoord.consensus.raft.progress import (
     DEFERRABLE,
     DEFERRED,
@@ -47,7 +46,6 @@ class Replication:
         """Last term in which this node caught up with the leader's commit index."""
         self.reads = ReadRounds()
         self.digests = Digests()
-        self._first_command = FirstCommand(core)
         self._matched = (0, 0, "")
         self.freeing_index = 0
         """Index of the last entry that this leader has appended although the disks were full."""
@@ -67,8 +65,6 @@ class Replication:
         self.freeing_index = 0
         self.deferred_appends = DeferredAppends(core)
         core.start_leading()
-        self._first_command.become_leader()
-        core.host.leader_changed()
 
     def synced(self) -> None:
         """Handle a completed journal sync: recount copies or votes, and send held messages."""
@@ -224,11 +220,10 @@ class Replication:
         """Return whether an append was sent. With `broadcast`, send even without new entries."""
         core = self._core
         next_index = follower.next_index
-        is_withheld = self._first_command.needs_snapshot(follower)
-        if is_withheld or next_index <= core.log.first_index:
+        if next_index <= core.log.first_index:
             if broadcast:
                 self._send_heartbeat(follower)
-            core.hooks.send_snapshot(follower.node, self._first_command.index if is_withheld else 0)
+            core.hooks.send_snapshot(follower.node)
             return False
         # A follower with a full disk is retried once per heartbeat.
         if next_index <= last and (beat or not follower.full):
@@ -459,8 +454,7 @@ class Replication:
 
     def _note_leader(self, m: msg.Append | msg.Heartbeat) -> None:
         self._elections.is_unheard = m.unheard
-        if m.time:  # before 0.5.0, a leader sends 0 until its no-op is applied
-            self._core.heard_time = (m.term, m.time, self._elections.leader_heard_at)
+        self._core.heard_time = (m.term, m.time, self._elections.leader_heard_at)
 
     def on_heartbeat(self, node: PeerNode, m: msg.Heartbeat) -> None:
         """Respond without committing: a heartbeat does not prove a log match."""

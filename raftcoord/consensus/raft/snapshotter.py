@@ -272,21 +272,20 @@ class Snapshotter:
         self._marked = (core.log.position, marker)
         core.host.wake()
 
-    def send_snapshot(self, node: PeerNode, index: int) -> None:
+    def send_snapshot(self, node: PeerNode) -> None:
         """Start a transfer unless one is running. Appends pause meanwhile.
 
-        If no snapshot includes `index`, write one for a later call.
+        If there is no snapshot, write one for a later call.
         """
         marker = self._core.log.snapshot
-        if marker is None or marker.index < index:
-            if self._core.applied >= index:
-                self.take_snapshot()
-        else:
-            follower = self._core.followers[node.id]
-            follower.progressed_at = follower.heard_at  # it acknowledges nothing while it installs
-            if not self.sender.sends_to(node.id):
-                follower.catches_up_from = marker.index
-                self.sender.start(node.id, marker)
+        if marker is None:
+            self.take_snapshot()
+            return
+        follower = self._core.followers[node.id]
+        follower.progressed_at = follower.heard_at  # it acknowledges nothing while it installs
+        if not self.sender.sends_to(node.id):
+            follower.catches_up_from = marker.index
+            self.sender.start(node.id, marker)
 
     def _send_chunk(self, member: str, marker: SnapshotMarker, offset: int, data: bytes) -> None:
         core = self._core

@@ -12,8 +12,6 @@ from raftcoord.consensus.raft.core import Core
 from raftcoord.consensus.rules.slow_disks import is_slow
 from raftcoord.consensus.transport.peers import PeerNode, peer_node
 
-SURVEY_LEVEL = 4
-"""Feature level of the first build that responds to a survey."""
 TIMEOUT = 0.5
 """Seconds to wait for the responses. A probe that runs a survey must respond within a second."""
 POLL = 0.01
@@ -40,7 +38,7 @@ class Surveys:
     async def ask(self, members: Iterable[str]) -> dict[str, frozenset[str]]:
         """Return the available voters as seen by each of `members` that responds in time.
 
-        Every response was sent after this call began. Builds below `SURVEY_LEVEL` are not asked.
+        Every response was sent after this call began.
         """
         core = self._core
         asked = self.send(members)
@@ -57,11 +55,10 @@ class Surveys:
             await asyncio.sleep(POLL)
 
     def send(self, members: Iterable[str]) -> list[str]:
-        """Begin a survey, and return those of `members` that can be asked."""
+        """Begin a survey, and return those of `members` that are connected."""
         core = self._core
         self._round += 1
-        links = filter(None, map(core.net.connection, sorted(members)))
-        asked = [link.id for link in links if link.level >= SURVEY_LEVEL]
+        asked = [name for name in sorted(members) if core.net.connection(name) is not None]
         for name in asked:
             core.send(peer_node(name), msg.Survey(term=core.term, round=self._round))
         core.host.wake()

@@ -5,7 +5,6 @@ The handshake has a fixed size, so a node announces its version in the first mes
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import Core
-from raftcoord.consensus.rules.levels import ANNOUNCES_VERSION, former_version
 from raftcoord.consensus.transport.peers import PeerNode
 
 
@@ -16,10 +15,10 @@ class Versions:
         self._core = core
         self._announced: dict[str, str] = {}
 
-    def connected(self, node: PeerNode, level: int) -> None:
-        """Announce this node's version to a peer that supports up to `level`."""
+    def connected(self, node: PeerNode) -> None:
+        """Announce this node's version to a peer."""
         core = self._core
-        if core.settings.version and level >= ANNOUNCES_VERSION:
+        if core.settings.version:
             core.send(node, msg.Version(term=core.term, version=core.settings.version))
 
     def disconnected(self, node: PeerNode) -> None:
@@ -30,6 +29,6 @@ class Versions:
         """Keep a peer's version."""
         self._announced[node.id] = m.version
 
-    def of(self, name: str, level: int | None) -> str | None:
-        """Return the version of a peer that supports up to `level`; None if it is unknown."""
-        return self._announced.get(name) or former_version(level)
+    def of(self, name: str) -> str | None:
+        """Return the version of a peer; None if it is unknown."""
+        return self._announced.get(name)

@@ -6,16 +6,13 @@ would serve different states. So the handshake compares two numbers, either of w
 that has not learned it yet:
 
 - The **founding number** is drawn by a cluster's first command, so data from 0.2.0 on has one. A
-  node presents it once it has committed a command. Builds before 0.5.0 always present 0.
-- The **origin** is part of the configuration, and every build presents it. `--auto` and a restore
-  choose it before there is a log. Any other cluster gets one from its leader: at once if no older
-  build takes part in the founding, and otherwise at `IDENTIFIED`.
+  node presents it once it has committed a command.
+- The **origin** is part of the configuration. `--auto` and a restore choose it before there is a
+  log. Any other cluster gets one from its leader.
 """
 
 from typing import Final, Protocol
 
-IDENTIFIED: Final = 6
-"""Feature level from which every cluster has an origin, and every build a founding number."""
 NO_FIRST_COMMAND: Final = 1
 """Founding number of a cluster that began without the first command."""
 
@@ -27,10 +24,6 @@ class Presented(Protocol):
     def origin(self) -> int: ...
     @property
     def founding(self) -> int: ...
-    @property
-    def level(self) -> int: ...
-    @property
-    def boot(self) -> int: ...
 
 
 def is_same_cluster(me: Presented, peer: Presented) -> bool:
@@ -39,7 +32,4 @@ def is_same_cluster(me: Presented, peer: Presented) -> bool:
         return False
     if me.origin and peer.origin:
         return me.origin == peer.origin
-    # An older build does not say whether it has data. If a leader has made the founding number the
-    # origin, an older member has that origin, or is new and runs for the first time.
-    is_unknown = peer.level < IDENTIFIED and peer.boot > 1
-    return not (is_unknown and me.origin and me.origin == me.founding)
+    return True

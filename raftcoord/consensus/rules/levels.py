@@ -3,6 +3,9 @@
 The log's level is part of the replicated state. Each member states its highest supported level in
 the handshake, and the log's level rises once all members support a higher one. So a member can
 apply every entry unless it was downgraded, in which case its peers order it to stop.
+
+A build mixes only with the previous release, whose level is `Features.lowest`. It refuses an older
+peer in the handshake, and does not order it to stop: that peer may be part of a serving majority.
 """
 
 from collections.abc import Callable, Iterable
@@ -11,11 +14,9 @@ from dataclasses import dataclass
 from raftcoord.errors import NodeTooOld
 
 COMPARED = 2
-"""Lowest feature level at which members compare state digests. Below it, a member's build may store
-error messages in the state, and different wording would look like divergence.
+"""Lowest feature level at which members compare state digests. Below it, the state has error
+messages, which the releases worded differently.
 """
-VOTE_WITH_LOG_END = 6
-"""Lowest supported level of the builds whose votes repeat the end of the candidate's log."""
 
 
 @dataclass(frozen=True)
@@ -23,11 +24,13 @@ class Features:
     """The state machine's support for feature levels.
 
     Attributes:
+        lowest: level that a peer must support, and to which a leader raises a lower log at once.
         known: highest level that this build can apply.
         needed: returns the level that a payload requires.
         raising: builds the command that raises the log's level.
     """
 
+    lowest: int
     known: int
     needed: Callable[[bytes], int]
     raising: Callable[[int], bytes]
@@ -41,13 +44,3 @@ class Features:
 def common_level(known: Iterable[int | None]) -> int:
     """Return the highest level that all members support, or 0 if any level is unknown (None)."""
     return min((level or 0 for level in known), default=0)
-
-
-ANNOUNCES_VERSION = 9
-"""Feature level of the first build that tells its peers its version."""
-_FORMER_VERSIONS = {1: "0.1.0", 3: "0.1.0", 4: "0.2.0", 6: "0.5.0", 7: "0.6.0", 8: "0.7.0"}
-
-
-def former_version(level: int | None) -> str | None:
-    """Return the release before 0.8.0 that supports up to `level`, if exactly one does."""
-    return _FORMER_VERSIONS.get(level or 0)

@@ -46,7 +46,6 @@ def smallest_steady_ttl(*, sync: float, round_trip: float = 0.0) -> float:
     """Return the smallest ttl that a holder keeps as long as no leader fails.
 
     The Python client leaves a node that does not respond to a renewal within a sixth of the ttl.
-    Before 0.4.0, it also ignores the late response.
     """
     return 6 * commit_time(sync=sync, round_trip=round_trip)
 

@@ -26,7 +26,7 @@ def is_slow(sync: float | None, ttl: float = DEFAULT_TTL) -> bool:
     """Return whether a majority with this sync time endangers leases of `ttl` seconds.
 
     Args:
-        sync: None if it is unknown. That counts as fast, or no upgrade from 0.3.0 could begin.
+        sync: None if it is unknown, which counts as fast.
     """
     return sync is not None and supported_ttl(sync) > ttl
 

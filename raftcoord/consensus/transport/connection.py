@@ -9,7 +9,6 @@ import asyncio
 import ssl
 from typing import Any, Protocol, cast
 
-from raftcoord.consensus.rules.identity import IDENTIFIED
 from raftcoord.consensus.transport.frames import BadFrame, FrameReader, FrameWriter
 from raftcoord.consensus.transport.handshake import BOUND, Handshake, Refused
 from raftcoord.consensus.transport.peers import peer_node
@@ -28,6 +27,7 @@ class Owner(Protocol):
     """The transport, as its connections see it. Called from the loop only."""
 
     counters: dict[str, int]
+    lowest_level: int
 
     def opened(self, connection: "PeerConnection") -> bool:
         """Register a connected socket. Return False to close it because there are too many."""
@@ -216,8 +216,11 @@ class PeerConnection(asyncio.BufferedProtocol):
                 self.problem = f"it claims to be {peer.node}, with a certificate for {names}"
                 self._refuse("name")
                 return
+            if peer.level < self._owner.lowest_level:
+                self._refuse("release")
+                return
             if not self._owner.belongs(self):
-                if answer and peer.level >= IDENTIFIED:  # it then refuses this node, and says why
+                if answer:  # it then refuses this node, and says why
                     self._transport.write(answer)
                 self._refuse("origin")
                 return

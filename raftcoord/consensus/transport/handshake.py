@@ -18,8 +18,7 @@ The hello also states the highest feature level that the build supports, so that
 messages or entries that the other cannot read.
 
 The numbers of `rules.identity` are compared after the handshake, so that only a peer that knows the
-secret can cause a report. The founding number takes the upper bits of the boot number, of which
-older builds only test whether it is 0.
+secret can cause a report. The founding number takes the upper bits of the boot number.
 
 Every part has a fixed size of at most `BOUND` bytes.
 """
@@ -56,6 +55,10 @@ EXPLANATIONS: Final = {
     "origin": (
         "its data and this node's belong to different clusters of the same name; replace the data"
         " of the node that does not belong here, or restore all nodes from one backup"
+    ),
+    "release": (
+        "its release is too old to run beside this one. Either stop all nodes and then start the"
+        " new release on each, or put this node back on the cluster's release"
     ),
     "secret": "it has a different secret; see peers.secret_file",
     "self": "it is this node itself; check the addresses in cluster.members",

@@ -44,12 +44,14 @@ _COUNTED = (
     *("dropped_sends", "slow_peers", "broken_length", "broken_checksum", "broken_body"),
     *("refused_magic", "refused_version", "refused_malformed", "refused_cluster", "refused_target"),
     *("refused_self", "refused_secret", "refused_timeout", "refused_closed", "refused_full"),
-    *("refused_duplicate", "refused_origin", "refused_tls", "refused_name"),
+    *("refused_duplicate", "refused_origin", "refused_tls", "refused_name", "refused_release"),
 )
 _WARN_INTERVAL = 10.0
 """Seconds between two log lines for the same reason."""
-_FOREIGN_FOR = 5.0
-"""Seconds for which a peer of another cluster is reported. It dials again within a second."""
+_NAMED = ("origin", "release")
+"""Reasons for refusing an authenticated peer, whose name is thus known and reported."""
+_REPORTED_FOR = 5.0
+"""Seconds for which such a peer is reported. It dials again within a second."""
 
 
 class PeerTransport(Transport):
@@ -64,6 +66,7 @@ class PeerTransport(Transport):
         on_wake: called after messages are delivered and after a connection opens or closes.
         shape: the msgspec type of a message; see `FrameReader`.
         level: highest feature level that this build supports.
+        lowest_level: feature level that a peer must support.
         configured: addresses from the configuration file, by id. They are tried if a member does
             not respond at the address given to `add_peer`.
         handshake_timeout: seconds allowed for a handshake.
@@ -87,6 +90,7 @@ class PeerTransport(Transport):
         on_wake: Callable[[], None],
         shape: Any = dict[str, Any],
         level: int = 1,
+        lowest_level: int = 1,
         configured: Mapping[str, PeerAddress] | None = None,
         handshake_timeout: float = 3.0,
         handshakes: int = 64,
@@ -98,6 +102,7 @@ class PeerTransport(Transport):
             raise ValueError("the cluster's secret is empty")
         self.on_unknown_peer: Callable[[str, int], None] | None = None
         self.counters = dict.fromkeys(_COUNTED, 0)
+        self.lowest_level = lowest_level
         self._environment = environment
         self._me = Identity(cluster, node, incarnation, boot, level)
         self._secret = secret
@@ -116,7 +121,7 @@ class PeerTransport(Transport):
         self._links: dict[str, PeerConnection] = {}
         self._handshaking: dict[PeerConnection, None] = {}
         self._unsent: dict[PeerConnection, None] = {}
-        self._foreign: dict[str, float] = {}
+        self._refused_at: dict[str, dict[str, float]] = {reason: {} for reason in _NAMED}
         self._ended: dict[str, int] = {}
         self._warnings: dict[str, tuple[float, int]] = {}
 
@@ -131,11 +136,12 @@ class PeerTransport(Transport):
             if not self.belongs(link):
                 link.close()  # the next handshake decides, and reports the reason
 
-    def foreign(self) -> list[str]:
-        """Return the peers that were just refused because they have another cluster's data."""
-        since = self._environment.monotonic() - _FOREIGN_FOR
-        self._foreign = {name: at for name, at in self._foreign.items() if at > since}
-        return sorted(self._foreign)
+    def just_refused(self, reason: str) -> list[str]:
+        """Return the peers that were just refused for their "origin" or their "release"."""
+        since = self._environment.monotonic() - _REPORTED_FOR
+        recent = {name: at for name, at in self._refused_at[reason].items() if at > since}
+        self._refused_at[reason] = recent
+        return sorted(recent)
 
     async def listen(self, host: str, port: int) -> None:
         """Start accepting connections and dialing peers. Raises OSError if binding fails."""
@@ -361,11 +367,11 @@ class PeerTransport(Transport):
                 self._warn("answer", self._describe_closing(connection))
             return
         self.counters[f"refused_{reason}"] += 1
-        if reason == "origin":
-            self._foreign[connection.id] = self._environment.monotonic()
+        if reason in _NAMED:
+            self._refused_at[reason][connection.id] = self._environment.monotonic()
         if connection.problem or reason not in ("duplicate", "closed"):
             side = self._describe_dialed(connection) if connection.dialed else "an incoming peer"
-            side = connection.id if reason == "origin" and not connection.dialed else side
+            side = connection.id if reason in _NAMED and not connection.dialed else side
             why = connection.problem or EXPLANATIONS.get(reason, reason)
             self._warn(f"{reason} {side}", f"{side} was refused: {why}")
 

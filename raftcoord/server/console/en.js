@@ -52,7 +52,6 @@ export default {
   "owner-anonymous": "anonymous",
   "budget-use": "The state uses {used} of a memory budget of {budget}.",
   "use-without-budget": "The state uses {used}. There is no memory budget.",
-  "budget-needs-level": "Fixed limits apply until the cluster has reached feature level 4.",
   "change-limit": "Change limit",
   "change-limit-title": "Change limit: {name}",
   "change-limit-text": "Enter a size such as 2GiB or 300MB, none for no limit, or default. It applies to all nodes at once, so each needs enough memory. Nothing is deleted.",

@@ -3,7 +3,6 @@
 - `gateway`: `Gateway`, the entry point. Every command goes through its `send`.
 - `pending_commands`, `in_flight`, `outcomes`: commands from request id to outcome, with retries.
 - `keepalives`: merges the keepalives of many sessions.
-- `first_level`: the wait of a new cluster's first commands for its feature level.
 - `group_commit`: when to propose the next batch.
 - `waiters`, `decision_waiters`: requests that wait for a lock or a transaction's decision.
 - `early_rejection`: rejects acquires on held locks without a log entry.

@@ -10,8 +10,8 @@ reply for duplicates, so a retry with the same id is always safe:
 Every entry carries `low`, the lowest pending sequence number, so that the state machine can discard
 the replies below it.
 
-From feature level 2 on, the commands of one event-loop turn become one entry: a batch with its own
-sequence number, which is retried unchanged. A busy node collects them for longer (`group_commit`).
+The commands of one event-loop turn become one entry: a batch with its own sequence number, which is
+retried unchanged. A busy node collects them for longer (`group_commit`).
 
 Source: Ongaro, Consensus: Bridging Theory and Practice (2014) §6.3.
 """
@@ -35,7 +35,6 @@ from raftcoord.commands import (
     keyed,
 )
 from raftcoord.commands.access import NOBODY, Caller
-from raftcoord.commands.versions import BATCHED
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine.machine import Machine
 from raftcoord.server.gateway.group_commit import GroupCommit
@@ -193,13 +192,14 @@ class PendingCommands:
         reserved = priority or command.internal
         self._check_capacity(reserved, seq - low)
         levels, level = self._machine.levels, self._machine.level
-        version = levels.version(command, level)
+        # A node that is catching up passes through levels at which no leader serves.
+        version = levels.version(command, max(level, levels.lowest_served))
         named = None if key is None else keyed(key, command)
         identity, credential = caller
         encoded: EncodedPart | bytes
         # The leader would reject a whole batch for one command above the cluster's level.
         is_too_new = level < levels.highest and levels.since(command, version) > level
-        if level >= BATCHED and not is_too_new:
+        if not is_too_new:
             encoded = encode_part(Part(seq, command, identity, version, named, credential), levels)
         else:
             envelope = Envelope(

@@ -317,8 +317,7 @@ class LockWaiters:
     def _access_error(self, wait: AcquireWait) -> RaftcoordError | None:
         """Return an error if the waiter has lost access while it was queued.
 
-        The queue does not know the credential of a wait that began below feature level 5. Nor does
-        it know this node's wall clock.
+        The queue ends a wait with its credential, but does not know this node's wall clock.
         """
         access = self._machine.access
         try:

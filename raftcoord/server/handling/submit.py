@@ -1,7 +1,6 @@
 """The path of every write from its handler to the gateway: authorization and idempotency."""
 
 import asyncio
-from collections.abc import Callable
 from typing import Protocol
 
 from raftcoord.commands import AnyCommand, SessionOpened
@@ -53,7 +52,6 @@ async def submit(
     command: AnyCommand,
     timeout: float = SUBMIT_TIMEOUT,
     *,
-    for_level: Callable[[], AnyCommand] | None = None,
     takes_key: bool = True,
 ) -> CommandResult:
     """Authorize a command and submit it under the request's idempotency key.
@@ -62,8 +60,6 @@ async def submit(
 
     Args:
         timeout: seconds to wait for a leader and the outcome; does not apply to an acquire.
-        for_level: returns `command` with the optional features of the cluster's present level,
-            which can rise while the request waits.
         takes_key: False ignores the idempotency key, for a command that is safe to repeat.
 
     Raises:
@@ -73,19 +69,13 @@ async def submit(
     gateway = context.gateway
     if isinstance(command, Acquire):
         request.end_with_input()
-    if gateway.is_open and gateway.first_level.is_expected and not command.priority:
-        timeout = await gateway.first_level.wait(timeout)
     if gateway.machine.access.begun:
         await authorize(context, request, command)
     try:
-        if for_level is not None:
-            command = for_level()
         result = await _send(gateway, request, command, key, timeout)
     except UpgradeUnfinished as error:
         if not await _level_rises(context, error.fields["level"]):
             raise
-        if for_level is not None:
-            command = for_level()
         result = await _send(gateway, request, command, key, timeout)
     if type(result.reply) is Unauthenticated and request.caller == NOBODY:
         # This node has only now learned that access control is enabled.

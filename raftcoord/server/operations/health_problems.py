@@ -57,6 +57,10 @@ PROBLEMS: Final = {
         "{node} refuses {member}, because their data belongs to different clusters of the same"
         " name: stop the node that does not belong here, and replace its data"
     ),
+    "member-too-old": (
+        "{node} refuses {member}, whose release is too old to run beside its own: either stop all"
+        " nodes and then start the new release on each, or put {node} back on the cluster's release"
+    ),
     "member-silent": "{member} is connected to {node} and does not answer",
     "member-lags": "{member} is {count} entries behind",
     "member-behind-slow": (
@@ -152,10 +156,6 @@ PROBLEMS: Final = {
     "transactions-lost": (
         "transactions that a restore interrupted: {count}; list them with"
         " `raftcoord tx ls --state lost`, finish or undo each by hand, then forget it"
-    ),
-    "transactions-nearly-full": (
-        "transactions use {percent} % of their size limit, at which new ones are rejected: repair"
-        " failing participants, or shorten the retention"
     ),
     # The budget, and shares of limits.
     "budget-low": _USE + "; new ones can be rejected from {limit_percent} % on: " + _MORE_SPACE,

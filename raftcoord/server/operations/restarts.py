@@ -11,7 +11,6 @@ from collections.abc import Mapping
 
 from raftcoord.consensus.environment import Environment
 from raftcoord.consensus.node import Node
-from raftcoord.consensus.raft.surveys import SURVEY_LEVEL
 from raftcoord.consensus.rules.slow_disks import is_slow
 from raftcoord.consensus.status import NodeStatus, available_voters
 from raftcoord.errors import NotReady
@@ -27,10 +26,6 @@ RETRY = 0.5
 """Maximum seconds between two surveys of a node that waits to stop."""
 CUT_OFF = 2.0
 """Seconds without a majority after which a node stops waiting. A redial takes up to 1.25 s."""
-OLD_LEADER_WAIT = 60.0
-"""Seconds for which a node waits for every voter if the leader's build cannot tell which are alive.
-This is twice the time for which CoreDNS caches an address by default.
-"""
 
 
 class Restarts:
@@ -46,7 +41,6 @@ class Restarts:
         self._gateway = gateway
         self._environment = environment
         self._reached = False
-        self._first_checked_at: float | None = None
 
     async def require_reached(self) -> None:
         """Raise NotReady until this node has once been up to date and connected to all live voters.
@@ -74,11 +68,6 @@ class Restarts:
         leader = status.leader or ""
         if not missing or leader == status.id:
             return set()
-        if _is_too_old_to_ask(status, leader):
-            now = self._environment.monotonic()
-            if self._first_checked_at is None:
-                self._first_checked_at = now
-            return missing if now < self._first_checked_at + OLD_LEADER_WAIT else set()
         views = await self._node.raft.surveys.ask([leader])
         return missing & views.get(leader, missing)
 
@@ -108,7 +97,7 @@ class Restarts:
             # Set the flag before reading the others' flags. Of two nodes that stop at once, at
             # least one then sees that the other is leaving. If both do, the random pause decides.
             surveys.leaving = True
-            views = await self._views_of_others(status)
+            views = await surveys.ask(available_voters(status) - {status.id})
             syncs = surveys.sync_times()
             if majority := connected_majority(views, voters_of(status)):
                 return min((syncs.get(name, 0.0), name) for name in majority)[1]
@@ -117,20 +106,6 @@ class Restarts:
                 logged = obstacle
                 _log.warning("%s keeps serving, because the quorum needs it: %s", status.id, logged)
             await asyncio.sleep(RETRY * self._environment.random())
-
-    async def _views_of_others(self, status: NodeStatus) -> dict[str, frozenset[str]]:
-        """Return the available voters as seen by each other available voter.
-
-        An older build cannot be asked, and is assumed to see the same as this node.
-        """
-        others = available_voters(status) - {status.id}
-        assumed = {name: others for name in others if _is_too_old_to_ask(status, name)}
-        return assumed | await self._node.raft.surveys.ask(others)
-
-
-def _is_too_old_to_ask(status: NodeStatus, name: str) -> bool:
-    peer = status.peers.get(name)
-    return peer is not None and peer.level is not None and peer.level < SURVEY_LEVEL
 
 
 def _obstacle(

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 from msgspec.structs import replace
 
-from raftcoord.commands import CREDENTIAL_LIFETIMES, AccessBounds
+from raftcoord.commands import AccessBounds
 from raftcoord.commands.access import (
     OPERATOR,
     AccessChanged,
@@ -144,15 +144,8 @@ async def _issue(
     command: BeginAccess | PutCredential,
 ) -> Response:
     """Submit a new credential and return the only response that ever shows it."""
-
-    def for_level() -> BeginAccess | PutCredential:
-        # Only a cluster at that level accepts a ttl, even if this node has not seen the level yet.
-        has_ttl = isinstance(command, PutCredential) and command.ttl is not None
-        if has_ttl or context.machine.level >= CREDENTIAL_LIFETIMES:
-            return replace(command, created=round(context.gateway.unix_time() * 1000))
-        return command
-
-    result = await submit(context, request, command, for_level=for_level)
+    dated = replace(command, created=round(context.gateway.unix_time() * 1000))
+    result = await submit(context, request, dated)
     if isinstance(result.reply, RaftcoordError):
         return problem(result.reply, result.revision, headers=NO_STORE)
     payload: schemas.CredentialGiven = {"identity": name, "credential": credential.text}

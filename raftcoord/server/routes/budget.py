@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from msgspec import defstruct
 
-from raftcoord.commands import BUDGETED, BudgetBounds, BudgetSet, Command, Need, SetBudget
+from raftcoord.commands import BudgetBounds, BudgetSet, Command, Need, SetBudget
 from raftcoord.errors import Malformed
 from raftcoord.machine.budget import HISTORY, MEMORY, NAMES
 from raftcoord.machine.machine import Machine
@@ -107,11 +107,10 @@ async def get_budget(context: AppContext, request: Request, params: ReadQuery) -
 
     def view() -> schemas.Budget:
         machine = context.machine
-        is_enforced = machine.level >= BUDGETED
         identities = nlargest(_LISTED_IDENTITIES, machine.budget.identities.items(), itemgetter(1))
         return {
-            "enforced": is_enforced,
-            "memory": machine.budget.limit(MEMORY) if is_enforced else None,
+            "enforced": True,
+            "memory": machine.budget.limit(MEMORY),
             "used": machine.budget.used,
             "shrink": machine.budget.shrinks,
             "features": [feature(outlook) for outlook in context.capacity.outlooks(machine)],

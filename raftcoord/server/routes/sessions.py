@@ -166,9 +166,8 @@ def _kept_alive(context: AppContext, session: int, reply: KeptAlive) -> schemas.
     (expires_in,) = reply.expires_in
     if expires_in is None:
         raise _unknown(session)
-    revoked, term = context.machine.sessions.revoked_from(session), context.gateway.term
-    if revoked is None:
-        return {"expires_in": seconds(expires_in), "term": term}
+    revoked = context.machine.sessions.revoked_from(session) or ()
+    term = context.gateway.term
     return {"expires_in": seconds(expires_in), "revoked": [*map(_revoked, revoked)], "term": term}
 
 

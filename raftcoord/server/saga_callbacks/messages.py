@@ -12,7 +12,6 @@ import msgspec
 
 from raftcoord.commands import (
     DROPPED_RESULT,
-    STEP_DETAILS,
     Ask,
     CallbackOptions,
     TransactionBounds,
@@ -149,11 +148,7 @@ class NativeDialect:
         if attempt.record.decision is None:
             vote = "abort" if status in attempt.options.abort_on else _VOTES.get(status)
             if vote is not None:
-                large = self._machine.level >= STEP_DETAILS
-                limit = (
-                    TransactionBounds.STEP_RESULT_BYTES if large else TransactionBounds.RESULT_BYTES
-                )
-                return Verdict(vote, _result(response.body, limit))
+                return Verdict(vote, _result(response.body, TransactionBounds.STEP_RESULT_BYTES))
             if status == 202:
                 raise InProgress(problem)
         elif 200 <= status < 300:

@@ -6,7 +6,7 @@ lets a transaction advance has priority: it is written at once, and ahead of any
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import chain
 from typing import NamedTuple, Protocol
@@ -66,16 +66,11 @@ class _Unwritten(NamedTuple):
 
 
 class NoteWriter:
-    """Notes of one leader. It writes one entry at a time, so no note overtakes a newer one.
+    """Notes of one leader. It writes one entry at a time, so no note overtakes a newer one."""
 
-    Args:
-        keeps_reports: returns whether the cluster's feature level has `CallbackNote.reports`.
-    """
-
-    def __init__(self, log: Log, keeps_reports: Callable[[], bool]) -> None:
+    def __init__(self, log: Log) -> None:
         self._loop = asyncio.get_running_loop()
         self._log = log
-        self._keeps_reports = keeps_reports
         self._unwritten: dict[_Key, _Unwritten] = {}
         self._prioritized: dict[_Key, None] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -84,10 +79,6 @@ class NoteWriter:
 
     def add(self, note: CallbackNote, *, priority: bool = False) -> None:
         """Queue a note. It replaces an unwritten one of the same request, but keeps its reports."""
-        if not self._keeps_reports():
-            if not note.attempts:
-                return  # below level 4, the decision would not clear its pause
-            note = replace(note, reports=())
         key, now = (note.id, note.participant, note.voting), self._loop.time()
         new = _Unwritten(note, now + note.pause / 1000, tuple((now, one) for one in note.reports))
         old = self._unwritten.get(key)

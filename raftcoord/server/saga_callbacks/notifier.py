@@ -29,7 +29,6 @@ from typing import Protocol
 
 from raftcoord.commands import (
     DROPPED_RESULT,
-    STEP_DETAILS,
     AcknowledgeTransaction,
     AnyCommand,
     AttemptReport,
@@ -155,16 +154,13 @@ class DecisionNotifier:
         self._late_results: dict[Key, bytes] = {}
         self._count = 0
         self._slots = RequestSlots(self._start, *self._limits)
-        self._notes = NoteWriter(self._log, self._keeps_reports)
+        self._notes = NoteWriter(self._log)
         self._in_flight: dict[asyncio.Task[Health | None], _Ticket] = {}
         self._timers: dict[str, asyncio.TimerHandle | asyncio.Handle] = {}
 
     def places(self) -> SharedLimit:
         """Return the node's slots for requests. Call `open` first."""
         return self._slots.of_node()
-
-    def _keeps_reports(self) -> bool:
-        return self._machine.level >= STEP_DETAILS
 
     # Notifications from the node.
 
@@ -434,13 +430,12 @@ class DecisionNotifier:
     async def _record(self, attempt: Attempt, verdict: Verdict, report: AttemptReport) -> str:
         """Write a vote or acknowledgement to the log. Return "", or else the problem."""
         number, name, record = attempt[:3]
-        kept = report if self._keeps_reports() else None
         command: AnyCommand
         if verdict.vote is None:
-            command = AcknowledgeTransaction(number, name, record.decision, kept)
+            command = AcknowledgeTransaction(number, name, record.decision, report)
         else:
             results = None if verdict.result is None else {name: verdict.result}
-            command = VoteTransaction(number, {name: verdict.vote}, results, kept)
+            command = VoteTransaction(number, {name: verdict.vote}, results, report)
         try:
             reply = (await self._log.submit(command, caller=CLUSTER_CALLER)).reply
         except RaftcoordError as error:

@@ -56,12 +56,12 @@ class Budget(HealthReport):
     """The memory budget and its use, with the problems of /v1/cluster that concern it.
 
     Attributes:
-        enforced: false below feature level 4, where fixed limits apply instead.
+        enforced: always true.
         memory: the budget in bytes; null if there is none.
         used: the bytes that the whole state uses.
         shrink: whether the oldest finished transactions lose their details when space is short.
         identities: the ten that use the most in all features together, largest first. It is empty
-            without access control, and below feature level 5.
+            without access control.
     """
 
     enforced: bool

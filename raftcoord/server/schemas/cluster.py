@@ -159,7 +159,7 @@ class ClusterMember(TypedDict):
     Attributes:
         role: `leader`, `follower`, `candidate` or `learner`; null if it is not connected.
         sync_seconds: the recent duration of a sync of its journal.
-        version: its version of raftcoord; null if it is not connected, or runs 0.3.0 or 0.4.0.
+        version: its version of raftcoord; null if it is not connected.
     """
 
     id: str
@@ -250,7 +250,7 @@ class CredentialTimes(TypedDict):
 
     Attributes:
         id: its public part.
-        created: the time of its creation (RFC 3339); null if that was below feature level 5.
+        created: the time of its creation (RFC 3339); null if a release before 0.3.0 created it.
         expires_in: seconds that it has left; null if it never expires. 0 means that it has expired
             on this node's clock, and awaits its deletion.
         intended_end: its creation plus its lifetime (RFC 3339); null if it never expires.

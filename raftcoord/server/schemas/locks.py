@@ -61,12 +61,11 @@ class KeptAlive(TypedDict):
 
     Attributes:
         revoked: the session's grants that were released by force, each for at least two TTLs.
-            Absent below feature level 2.
-        term: the node's Raft term. While it stays the same, so does the leader. Absent before 0.5.
+        term: the node's Raft term. While it stays the same, so does the leader.
     """
 
     expires_in: ExpiresIn
-    revoked: NotRequired[list[Revoked]]
+    revoked: list[Revoked]
     term: NotRequired[int]
 
 

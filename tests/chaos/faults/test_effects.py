@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
+from chaos.simulation.cluster.builds import NEW
 from chaos.simulation.faults import FAULTS
 from raftcoord.errors import LimitReached
 from tests.chaos.faults.harness import Cluster
@@ -68,7 +69,7 @@ def moved(cluster: Cluster) -> int:
 
 def upgraded(cluster: Cluster) -> bool:
     world = cluster.world
-    return any(member.runs is not world.old_build for member in world.members.values())
+    return any(member.runs is NEW for member in world.members.values())
 
 
 TEMPORARY: dict[str, Effect] = {

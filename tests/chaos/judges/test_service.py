@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 import pytest
 
 from chaos.history import Invoke, Result
-from chaos.simulation.cluster.builds import OLD_BUILDS
+from chaos.simulation.cluster.builds import OLD, ORDINARY
 from chaos.simulation.cluster.recovery import settle
 from chaos.simulation.cluster.world import World
 from chaos.simulation.judges.base import Judge
@@ -260,7 +260,7 @@ def test_exit_as_too_old_without_a_higher_level_is_a_violation(world: World) -> 
 def test_second_founding_is_a_violation(
     world: World, leader: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(type(leader.machine), "level", OLD_BUILDS[1].highest)
+    monkeypatch.setattr(type(leader.machine), "level", 1)
     founding = stamp(REGULAR, 0, Step(FoundCluster(0)).payload(1))
     judge = watching(world, FeatureLevels())
     with expect_violation("feature levels", "founds"):
@@ -270,6 +270,16 @@ def test_second_founding_is_a_violation(
 def test_level_that_does_not_rise_is_a_violation(
     world: World, leader: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(type(leader.machine), "level", OLD_BUILDS[1].highest)
+    monkeypatch.setattr(type(leader.machine), "level", 1)
     with expect_violation("feature levels", "every member supports"):
         FeatureLevels().ended(1.0, world)
+
+
+def test_command_below_the_lowest_level_is_a_violation(
+    world: World, leader: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(type(leader.machine), "level", OLD.highest - 1)
+    command = stamp(REGULAR, 0, Step(ORDINARY).payload(1))
+    judge = watching(world, FeatureLevels())
+    with expect_violation("feature levels", f"needs {OLD.highest}"):
+        judge.appended(1.0, leader.name, 9_999, leader.node.core.term, command)

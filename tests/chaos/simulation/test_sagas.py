@@ -44,16 +44,6 @@ def test_every_misbehaviour_and_outcome_occurs(run: Recorder) -> None:
     assert {"done", "confirmed", "undone"} <= set(run.services.effects.values())
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("level", [1, 3])
-def test_new_requests_are_rejected_until_the_upgrade_is_finished(level: int) -> None:
-    run, profile = Recorder(), replace(SAGAS, old=(level,), faults={"upgrade": 1}, pause=1.5)
-    outcome = simulate(1, profile, observers=[run])
-    assert (outcome.broken, outcome.undecided) == (None, {})
-    assert "upgrade-unfinished" in run.slugs
-    assert "done" in run.services.effects.values()
-
-
 @pytest.mark.parametrize(
     ("real", "wrong"), [("undone", "done"), ("done", "undone"), ("confirmed", "done")]
 )

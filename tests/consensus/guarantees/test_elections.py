@@ -1,9 +1,5 @@
 """A term has at most one leader, and only a leader with a majority stays in office."""
 
-import dataclasses
-
-import pytest
-
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import CANDIDATE, FOLLOWER, LEADER
 from tests.consensus.harness.lockstep import World, acknowledged
@@ -121,36 +117,6 @@ def test_late_vote_does_not_elect_a_candidate_whose_log_was_damaged_meanwhile() 
         assert isinstance(world.in_flight(name, "B")[-1], msg.Vote)
         world.deliver(name, "B")
     assert world["B"].core.role == CANDIDATE
-
-
-def test_an_older_build_is_asked_only_after_the_candidates_vote_is_durable(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Its late vote could otherwise count in a second campaign of the term, for a shorter log."""
-
-    def asked() -> str:
-        requests = {name: world.in_flight("A", name) for name in "BC"}
-        return "".join(
-            name for name in "BC" if any(type(one) is msg.VoteRequest for one in requests[name])
-        )
-
-    world = World()
-    monkeypatch.setattr(type(world.settings), "supported_level", 7)
-    for name, level in ("B", 6), ("C", 5):
-        world.ends["A", name] = dataclasses.replace(world.ends["A", name], level=level)
-    world.members["A"].environment.hold()
-    stand(world, "A", "B")
-    assert asked() == "B"
-    world.members["A"].environment.release()
-    world.tick("A")
-    assert asked() == "BC"
-
-
-def test_vote_of_an_older_build_counts() -> None:
-    world = World()
-    stand(world, "A", "B")
-    world.inject("B", "A", msg.Vote(term=1))
-    assert world.leaders == "A"
 
 
 def test_a_candidates_own_vote_counts_when_it_is_durable() -> None:

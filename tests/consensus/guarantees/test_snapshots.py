@@ -166,7 +166,7 @@ def test_matching_entries_after_the_snapshot_are_kept() -> None:
     world.drop("B", "A")  # A does not hear that anything is committed
     marker = world["B"].core.log.snapshot
     assert world["A"].core.commit < marker.index < world["A"].core.last().index
-    world["B"].snapshotter.send_snapshot(PeerNode("A"), 0)
+    world["B"].snapshotter.send_snapshot(PeerNode("A"))
     world.tick("B")
     ship(world)
     assert world["A"].core.counters["installs"] == 1

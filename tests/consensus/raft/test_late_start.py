@@ -122,7 +122,7 @@ def test_a_snapshot_that_was_sent_during_the_question_is_sent_again() -> None:
     commit(world, "A", "second", "ABC")
     world["A"].snapshotter.take_snapshot()
     world.pump(rounds=3)
-    world["A"].send_snapshot(peer_node("B"), 0)
+    world["A"].send_snapshot(peer_node("B"))
     assert isinstance(world.in_flight("A", "B")[-1], msg.SnapshotChunk)
     world.pump(rounds=3)
     world["B"].late_start.ask()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.simulation.cluster.builds import ADVANCED, NEW, OLD_BUILDS, ORDINARY
+from chaos.simulation.cluster.builds import ADVANCED, NEW, OLD, ORDINARY
 from raftcoord.commands import Envelope, KeepAlive, SessionOpened, encode, level_of
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.pending import Outcome
@@ -13,7 +13,6 @@ from raftcoord.server.operations.leader.duties import features
 from tests.consensus.harness.lockstep import Stopped, World, kinds
 from tests.consensus.raft.helpers import build, submit, upgrade
 
-OLD = OLD_BUILDS[1]
 OLD_LEVEL, NEW_LEVEL = OLD.highest, NEW.highest
 
 
@@ -71,7 +70,7 @@ def test_nothing_above_the_level_is_in_any_log_and_one_entry_raises_it() -> None
             if command[:1] == b"\0"
         ]
         raised = needed.index(NEW_LEVEL)
-        assert max(needed[:raised], default=OLD_LEVEL) <= OLD_LEVEL
+        assert max(needed[:raised]) == OLD_LEVEL
         assert needed.count(NEW_LEVEL) == 2, "the entry that raises it, and the last session"
 
 

@@ -283,3 +283,20 @@ async def test_an_invalid_address_does_not_affect_other_peers(world: World):
     peer.add_peers(other)
     await world.until(lambda: "n3" in peer.net.connected)
     await world.until(lambda: peer.net.counters["calls"] >= 3)
+
+
+@pytest.mark.parametrize("dials", ["new", "old"])
+@on_each_loop
+async def test_a_peer_below_the_lowest_level_is_refused(world: World, caplog: Any, dials: str):
+    """It gets no message, and so no order to stop."""
+    new, old = await world.peer("n1", level=10, lowest_level=9), await world.peer("n2", level=8)
+    if dials == "new":
+        new.net.add_peer("n2", old.address)
+    else:
+        old.net.add_peer("n1", new.address)
+    await world.until(lambda: bool(new.refused()))
+    assert (new.events, new.net.just_refused("release")) == ([], ["n2"])
+    assert "stop all nodes" in caplog.text
+    previous = await world.peer("n3", level=9)
+    previous.net.add_peer("n1", new.address)
+    await world.until(lambda: ("linked", "n3") in new.events)

@@ -7,22 +7,16 @@ import pytest
 from raftcoord.consensus.rules.identity import NO_FIRST_COMMAND, is_same_cluster
 from raftcoord.consensus.transport.handshake import Hello, Identity
 
-EMPTY = Identity("blue", "n1", 0, boot=2, level=6)
+EMPTY = Identity("blue", "n1", 0, boot=2)
 FOUNDED = replace(EMPTY, founding=500, origin=500)
 UPGRADED = replace(EMPTY, founding=500)
 RESTORED = replace(EMPTY, founding=500, origin=7)
 OLDEST = replace(EMPTY, founding=NO_FIRST_COMMAND)
-OLD_BUILD = replace(EMPTY, level=5)
 
 PEERS = {
     "empty node": (FOUNDED, EMPTY, True),
     "member that lacks the origin": (FOUNDED, UPGRADED, True),
     "member that lacks a random origin": (replace(OLDEST, origin=9), OLDEST, True),
-    "old build during an upgrade": (UPGRADED, OLD_BUILD, True),
-    "old build that has the origin": (FOUNDED, replace(OLD_BUILD, origin=500), True),
-    "old build at its first start": (FOUNDED, replace(OLD_BUILD, boot=1), True),
-    "old build that joins a restored cluster": (RESTORED, OLD_BUILD, True),
-    "old build that may have other data": (FOUNDED, OLD_BUILD, False),
     "another founding": (UPGRADED, replace(UPGRADED, founding=501), False),
     "cluster without a first command": (FOUNDED, OLDEST, False),
     "two such clusters": (replace(OLDEST, origin=9), replace(OLDEST, origin=8), False),

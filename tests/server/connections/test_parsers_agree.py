@@ -167,12 +167,12 @@ SCENARIOS: dict[str, list[Step]] = {
 
 @pytest.mark.parametrize("steps", SCENARIOS.values(), ids=SCENARIOS.keys())
 @in_loop
-async def test_well_formed_requests(steps: list[Step], each_level: None) -> None:
+async def test_well_formed_requests(steps: list[Step]) -> None:
     await compare_paths(steps)
 
 
 @in_loop
-async def test_scenario_reaches_the_log_at_each_level(each_level: None) -> None:
+async def test_scenario_reaches_the_log() -> None:
     record = await compare_paths([ACQUIRE])
     assert record.responses.startswith(b"HTTP/1.1 200 ")
     assert len(record.entries) == 1

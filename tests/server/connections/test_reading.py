@@ -15,7 +15,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftcoord.commands import AcquireLock, Batch, CancelAcquire, decode
+from raftcoord.commands import CancelAcquire
 from raftcoord.server.connections import reading
 from raftcoord.server.operations.telemetry.metrics import render
 from tests.server.connections.helpers import handled, wired
@@ -36,7 +36,6 @@ from tests.server.harness import (
     Harness,
     in_loop,
     opened,
-    raise_level,
     reject_ordinary_requests,
     sent,
     served,
@@ -206,24 +205,6 @@ async def test_requests_of_one_turn_are_one_entry_and_each_is_answered(monkeypat
     ids = {re.search(rb"X-Request-Id: ([^\r]*)", bytes(wire.written)) for wire in wires}
     assert len({found[1] for found in ids if found is not None}) == 300
     assert handled(server) == 300
-
-
-@in_loop
-async def test_requests_are_sent_together_as_soon_as_the_cluster_allows_it(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("tests.server.harness.LEVEL", 1)
-    server, wire = wired()
-    server.gateway.first_level.end()
-    wire.send(ACQUIRE)
-    await run_until_idle(server, wire)
-    raise_level(server)
-    wire.send(RELEASE)
-    await run_until_idle(server, wire)
-    first, _, last = (decode(entry).command for entry in server.node.entries)
-    assert isinstance(first, AcquireLock)
-    assert isinstance(last, Batch)
-    assert wire.written.count(b"HTTP/1.1 200 OK") == 2
 
 
 @in_loop

@@ -14,8 +14,6 @@ from tests.server.connections.helpers import streaming
 from tests.server.connections.wire import Wire
 from tests.server.harness import Harness, in_loop, sent, served, until
 
-pytestmark = pytest.mark.usefixtures("each_level")
-
 TTL = {"ttl": 60}
 
 

@@ -129,7 +129,6 @@ async def run_scenario(
     server = server or seeded_server()
     manager = opened(server, fast_path=fast_path)
     server.gateway.acquires._clock_lag = lambda: 0  # makes remaining lease times reproducible
-    server.gateway.first_level.end()  # at level 1, writes would wait for a real timer
     wire = Wire(server)
     for step in steps:
         if callable(step):

@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import replace
 from types import SimpleNamespace as Namespace
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -14,7 +14,7 @@ from raftcoord.machine.store.alarms import Alarm
 from raftcoord.server.handling.auth import Auth, operator_credential
 from tests.server.handling.access_helpers import SECRET, ApiClient, identity, locked_down
 from tests.server.handling.helpers import apply_at_next_barrier, apply_remotely
-from tests.server.harness import TIMEOUT, Harness, in_loop, raise_level, served, until
+from tests.server.harness import Harness, in_loop, raise_level, served, until
 
 
 @pytest.mark.parametrize(
@@ -133,21 +133,20 @@ async def test_a_lagging_node_authenticates_after_catching_up(credential: str | 
 
 @pytest.mark.parametrize("is_held", [False, True])
 @in_loop
-async def test_a_request_that_waits_for_the_first_level_is_authenticated_afterwards(
-    monkeypatch: pytest.MonkeyPatch, is_held: bool
+async def test_a_request_to_a_node_that_catches_up_is_authenticated_afterwards(
+    is_held: bool,
 ) -> None:
     """A node that starts empty learns of the level and of access control together."""
-    monkeypatch.setattr("raftcoord.server.gateway.first_level.MAX_WAIT", TIMEOUT)
     async with served(server=Harness(level=1)) as server:
         object.__setattr__(server.context, "auth", Auth(SECRET))
-        wait = Mock(wraps=server.gateway.first_level.wait)
-        monkeypatch.setattr(server.gateway.first_level, "wait", wait)
+        server.node.hold()
         pending = asyncio.create_task(ApiClient(server, operator_credential(SECRET)).acquire("a"))
-        await until(lambda: wait.called)
+        await until(lambda: server.node.held)
         raise_level(server)
         if is_held:
             apply_remotely(server, AcquireLock("a", "other", ttl=60_000))
         apply_remotely(server, BeginAccess("root", "public", b"digest"))
+        server.node.resume()
         assert (await pending).status == (409 if is_held else 200)
 
 

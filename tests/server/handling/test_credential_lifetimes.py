@@ -8,7 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftcoord.server.handling.auth import Auth
+from raftcoord.commands import BeginAccess
+from raftcoord.server.handling.auth import Auth, new_credential
 from tests.server.handling.access_helpers import SECRET, ApiClient, identity, locked_down, streamed
 from tests.server.handling.credential_lifetimes_helpers import (
     issue,
@@ -16,6 +17,7 @@ from tests.server.handling.credential_lifetimes_helpers import (
 )
 from tests.server.harness import Harness, in_loop, raise_level, served, until
 from tests.server.operations.health_helpers import metric
+from tests.server.operations.stuck_sagas import apply
 from tests.server.routes.etcd_helpers import Etcd
 
 DAY = 86_400
@@ -119,8 +121,9 @@ async def test_expiry_by_the_wall_clock_ends_waits_and_watches() -> None:
 @in_loop
 async def test_credential_from_below_level_5_has_no_times() -> None:
     async with served(level=4) as server:
-        begun = await server.post("/v1/access:begin", {"identity": "root"})
-        admin = ApiClient(server, begun.json()["credential"])
+        credential = new_credential()
+        apply(server, BeginAccess("root", credential.public, credential.digest))
+        admin = ApiClient(server, credential.text)
         raise_level(server)
         own = (await admin("GET", "/v1/access")).json()["credential"]
         assert (own["created"], own["expires_in"]) == (None, None)

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from bench.stream_client import StreamClient
-from raftcoord.commands import AcquireLock, Granted, OpenSession, bounds
+from raftcoord.commands import AcquireLock, Granted, OpenSession
 from raftcoord.errors import OutcomeUnknown
 from raftcoord.machine.machine import Applied
 from raftcoord.server.gateway.gateway import Gateway
@@ -105,20 +105,6 @@ async def test_two_keys_are_refused() -> None:
         reply = await server.request("POST", "/v1/sessions", {"ttl": 10}, twice)
         assert assert_problem(reply, 400, "malformed")["field"] == "Idempotency-Key"
         assert server.node.applied == 0
-
-
-@in_loop
-async def test_the_number_of_keys_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounds, "IDEMPOTENCY_KEYS", 2)
-    async with served(level=3) as server:
-        for name in ("a", "b"):
-            assert (await keyed(server, name, "POST", "/v1/sessions", {"ttl": 10})).status == 200
-        full = await keyed(server, "c", "POST", "/v1/sessions", {"ttl": 10})
-        problem = assert_problem(full, 429, "limit-reached")
-        assert (problem["field"], problem["limit"]) == ("Idempotency-Key", 2)
-        assert int(full.headers["retry-after"]) >= 1
-        assert is_replayed(await keyed(server, "a", "POST", "/v1/sessions", {"ttl": 10}))
-        assert (await server.post("/v1/sessions", {"ttl": 10})).json()["id"] == 3
 
 
 @in_loop

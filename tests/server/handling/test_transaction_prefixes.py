@@ -226,14 +226,11 @@ async def test_a_watch_that_predates_access_control_is_filtered() -> None:
 
 
 @in_loop
-async def test_prefixes_apply_from_level_5_also_to_older_transactions() -> None:
+async def test_prefixes_apply_to_transactions_from_below_level_5() -> None:
     async with served(level=4) as server:
         begun = await server.post("/v1/access:begin", {"identity": "root"})
         admin = ApiClient(server, begun.json()["credential"])
         a, number = await identity(admin, "a", "admin * a/"), await begin(admin, "a/1")
-        assert await slugs(a, number) == await slugs(a, number + 1) == {"forbidden"}
-        assert (await a("POST", ALL, {**BEGIN, "key": "a/2"})).json()["reason"] == "no-rule"
-        assert (await a("GET", "/v1/watch?prefix=transactions/")).status == 403
         raise_level(server)
         assert "forbidden" not in await slugs(a, number)
 

@@ -3,9 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
-import pytest
-
-from raftcoord.commands import AcquireLock, BeginTransaction, RecordBackup, TransactionBounds
+from raftcoord.commands import AcquireLock, BeginTransaction, RecordBackup
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway import handoff_ages
 from raftcoord.server.gateway.gateway import TransactionAges
@@ -78,10 +76,4 @@ async def every_state_problem() -> list[str]:
         found += await problems(server)
         server.node.append(b"")  # a snapshot has the time of its last entry
         server.gateway.resync()  # as after a snapshot without notes on runs
-        found += await problems(server)
-    async with served(level=3) as server:  # where transactions have a fixed limit
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(
-                type(server.machine.transactions.progress), "bytes", TransactionBounds.TRACKED_BYTES
-            )
-            return found + await problems(server)
+        return found + await problems(server)

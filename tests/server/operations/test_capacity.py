@@ -8,7 +8,7 @@ import pytest
 from raftcoord.commands import BudgetBounds, SetBudget
 from raftcoord.server.operations.health import capacity
 from raftcoord.server.operations.health.capacity import QUIET
-from tests.server.harness import in_loop, raise_level, served, until
+from tests.server.harness import in_loop, served, until
 from tests.server.operations.helpers import (
     LIMIT,
     MIB,
@@ -109,9 +109,7 @@ async def test_full_budget_is_one_problem_about_the_largest_feature() -> None:
 
 @in_loop
 async def test_missing_budget_is_a_warning_until_the_operator_chooses() -> None:
-    async with served(level=1) as server:
-        assert (await server.get("/v1/cluster")).json()["warnings"] == []
-        raise_level(server)
+    async with served() as server:
         view = (await server.get("/v1/cluster")).json()
         assert view["problems"] == []
         assert "`raftcoord budget set --memory SIZE`" in view["warnings"][0]

@@ -82,14 +82,15 @@ def test_a_connected_older_member_gets_a_first_command_that_it_can_apply(monkeyp
     assert cluster.hosts["n2"].machine.founding.base is not None, "the ids start at random"
 
 
-def test_an_older_member_can_join_a_closed_cluster_later(monkeypatch) -> None:
+def test_an_older_member_of_a_closed_cluster_is_told_to_upgrade(monkeypatch) -> None:
+    """It would admit everyone."""
     configure(monkeypatch, {"host": "0.0.0.0"})
     cluster = Cluster()
     cluster.hosts["n3"].levels = OLDER
     cluster.up("n1", "n2")
     cluster.up("n3")
-    assert cluster.hosts["n3"].runs is OLDER
-    assert cluster.lock("n1")[0] == 401
+    assert cluster.hosts["n3"].runs is not OLDER, "the simulated operator follows its message"
+    assert cluster.lock("n3")[0] == 401
 
 
 def test_tokens_of_auto_exceed_those_of_a_cluster_that_lost_its_data() -> None:

@@ -7,8 +7,6 @@ from typing import Any
 import pytest
 
 from raftcoord.commands import (
-    BACKUPS_RECORDED,
-    LEVELS,
     CallbackNote,
     NoteCallbacks,
     RecordBackup,
@@ -182,14 +180,6 @@ async def test_the_age_of_the_backup_is_a_problem_only_above_a_configured_maximu
         restarted = Machine()
         restarted.restore(server.machine.pack())
         assert restarted.backups.last == server.machine.backups.last
-
-
-@in_loop
-async def test_backups_are_neither_recorded_nor_missed_below_level_4() -> None:
-    assert LEVELS.since(RecordBackup(0), 1) == BACKUPS_RECORDED == 4
-    async with served(level=3) as server:
-        configure(server, health=HealthConfig(max_backup_age=86_400))
-        assert await problems(server) == []
 
 
 @pytest.mark.parametrize(

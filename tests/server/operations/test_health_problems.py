@@ -64,7 +64,7 @@ def test_a_check_can_report_each_declared_problem(
     every_problem()
     every_disk_problem()
     every_damage_problem()
-    problems(status(foreign=("n3",)), [])
+    problems(status(foreign=("n3",), too_old=("n2",)), [])
     every_certificate_problem(tmp_path)
     for every in (
         every_state_problem,

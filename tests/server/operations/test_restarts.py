@@ -9,21 +9,19 @@ from unittest.mock import patch
 
 import pytest
 
+from chaos.simulation.cluster.builds import OLD
 from chaos.simulation.cluster.members import PROMOTE_WITHIN
 from chaos.simulation.cluster.processes import Processes
-from raftcoord.commands import LEVELS, Levels, OpenSession
+from raftcoord.commands import OpenSession
 from raftcoord.consensus.node import PROBE
 from raftcoord.consensus.raft.core import HANG
-from raftcoord.consensus.raft.surveys import SURVEY_LEVEL
 from raftcoord.errors import NotReady
 from raftcoord.server.operations.health.checks import problems
-from raftcoord.server.operations.restarts import OLD_LEADER_WAIT
 from raftcoord.server.process import Process
 
 STOP_WAIT = 40.0
 A_WHILE = 5.0
 """Virtual seconds that suffice for any redial, election or survey."""
-RELEASED = Levels(*LEVELS.steps[: SURVEY_LEVEL - 1])
 
 
 class Cluster(Processes):
@@ -32,7 +30,7 @@ class Cluster(Processes):
     def __init__(self, size: int, seed: int, released: tuple[str, ...]) -> None:
         super().__init__(seed, members=size, spares=0, sync=(0.001, 0.002), observers=())
         for name in released:
-            self.hosts[name].levels = RELEASED
+            self.hosts[name].levels = OLD
         self.up(*self.hosts)
         assert self.soon(lambda: all(map(self.is_ready, self.hosts)))
         self.lead("n1")
@@ -143,7 +141,7 @@ def test_probe_waits_for_the_connection_to_another_follower(create: Create) -> N
     cluster = create()
     cluster.replace("n2", cut_from="n3")
     assert not cluster.is_reached("n2")
-    cluster.run(OLD_LEADER_WAIT)
+    cluster.run(60)
     with pytest.raises(NotReady, match="n2 is not connected to n3"):
         cluster.call("n2", cluster["n2"].restarts.require_reached())
     cluster.loop.net.heal_all()
@@ -172,16 +170,6 @@ def test_probe_keeps_passing_after_a_connection_is_lost(create: Create) -> None:
     cluster = create()
     assert cluster.is_reached("n2")
     cluster.replace("n3", cut_from="n2")
-    assert cluster.is_reached("n2")
-
-
-def test_probe_waits_a_limited_time_under_a_released_leader(create: Create) -> None:
-    cluster = create(released=("n1",))
-    cluster.replace("n2", cut_from="n3")
-    assert not cluster.is_reached("n2")
-    cluster.run(30)
-    assert not cluster.is_reached("n2")
-    cluster.run(OLD_LEADER_WAIT - 29)
     assert cluster.is_reached("n2")
 
 

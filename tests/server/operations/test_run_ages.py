@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from chaos.simulation.cluster.builds import OLD_BUILDS
+from chaos.simulation.cluster.builds import OLD
 from chaos.simulation.cluster.members import (
     CLUSTER_SECRET,
     HTTP_PORT,
@@ -190,7 +190,7 @@ def test_node_that_receives_a_snapshot_reports_the_same_runs(loop: VirtualLoop) 
 
 
 def test_upgraded_node_is_uncertain_until_it_has_watched_for_the_limit(loop: VirtualLoop) -> None:
-    nodes = Nodes(loop, OLD_BUILDS[RUN_NOTES - 1])
+    nodes = Nodes(loop, OLD)
     nodes.stall_runs()
     nodes.levels = LEVELS
     nodes.restart("n1")

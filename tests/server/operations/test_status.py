@@ -12,7 +12,7 @@ from tests.server.operations.members_helpers import status as status_with
 
 @in_loop
 async def test_status_describes_the_node() -> None:
-    async with served(level=1) as server:
+    async with served(level=LEVELS.highest - 1) as server:
         await server.acquire("a", "w")
         reply = await server.get("/v1/status")
         status = reply.json()
@@ -21,7 +21,7 @@ async def test_status_describes_the_node() -> None:
         assert (status["node"], status["role"], status["leader"]) == ("n1", "leader", "n1")
         assert (status["term"], status["revision"], status["ready"]) == (1, 1, True)
         assert status["peers"]["n2"]["lag"] == 0
-        assert (status["level"], status["knows_level"]) == (1, LEVELS.highest)
+        assert (status["level"], status["knows_level"]) == (LEVELS.highest - 1, LEVELS.highest)
         assert status["peers"]["n2"]["knows_level"] == LEVELS.highest
         assert status["alarms"] == []
 

@@ -2,8 +2,6 @@
 
 from base64 import b64decode
 
-import pytest
-
 from raftcoord import commands as c
 from raftcoord.machine.keys.history import MAX_AHEAD
 from raftcoord.server.operations.leader.duties import founding_payload
@@ -95,12 +93,12 @@ async def test_watches_from_the_start_follow_the_move_to_a_random_version():
             assert await event_of(await etcd.watch(key=b"a", start_revision=resumable))
 
 
-@pytest.mark.parametrize(("level", "limit"), [(4, 32 * MIB), (5, 8 * MIB)])
 @in_loop
-async def test_the_budget_shows_the_history(level, limit):
-    async with served(level=level) as server:
+async def test_the_budget_shows_the_history():
+    limit = 8 * MIB
+    async with served() as server:
         changed = (await server.post("/v1/budget", {"memory": "64MiB"})).json()
-        assert changed["limits"].get("history", 32 * MIB) == limit
+        assert changed["limits"]["history"] == limit
         await Etcd(server).put(b"a", bytes(1_000))
         history = (await server.get("/v1/budget")).json()["history"]
         assert (history["limit"], history["used"] // 100) == (limit, 10)

@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 
-from raftcoord.commands import LockBounds
 from raftcoord.machine.store.expiries import MAX_ROUNDING
 from tests.server.harness import in_loop, served
 
@@ -106,22 +105,6 @@ async def test_explicit_retention_overrides_the_period(days: int) -> None:
         assert (await server.post(path, {"owner": "w2"})).status == 409
         server.node.advance(MAX_ROUNDING)
         assert (await server.post(path, {"owner": "w2"})).status == 200
-
-
-@in_loop
-async def test_slots_are_bounded_and_none_is_forgotten_early(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(LockBounds, "SLOTS", 2)  # the memory budget replaces it at level 4
-    async with served(level=3) as server:
-        for slot in ("a", "b"):
-            await server.post(f"/v1/once/n/{slot}", {"owner": "w", "retention": 5})
-        full = await server.post("/v1/once/n/c", {"owner": "w"})
-        problem = full.json()
-        assert (full.status, problem["field"], problem["limit"]) == (429, "slots", 2)
-        assert (await server.post("/v1/once/n/a", {"owner": "w"})).status == 200
-        server.node.advance(5_000)
-        assert (await server.post("/v1/once/n/c", {"owner": "w"})).status == 200
 
 
 @pytest.mark.parametrize(

@@ -105,11 +105,3 @@ async def test_a_keepalive_names_the_grants_that_were_released_by_force() -> Non
             rejected = (await admin("POST", f"/v1/{target}", body)).json()
             assert (rejected["type"], rejected["reason"]) == ("not-holder", "forced")
             assert rejected["detail"].endswith("was released by force by root")
-
-
-@in_loop
-async def test_revoked_grants_are_omitted_during_an_upgrade() -> None:
-    async with served(level=1) as server:
-        await server.post("/v1/sessions", {"ttl": 10})
-        kept = await server.post("/v1/sessions/1/keepalive")
-        assert kept.json() == {"expires_in": 10.0, "term": 1}

@@ -1,13 +1,12 @@
 """Options, sizes and attempts of transactions in the HTTP API."""
 
 from typing import Any
-from unittest.mock import Mock
 
 import msgspec
 import pytest
 
-from raftcoord.commands import LEVELS, STEP_DETAILS, TransactionBounds
-from tests.server.harness import in_loop, served
+from raftcoord.commands import TransactionBounds
+from tests.server.harness import in_loop
 from tests.server.saga_callbacks.helpers import FIRST, SAGA, begin, upgraded, vote
 
 URLS = {"callbacks": {"a": "http://r/"}}
@@ -83,24 +82,6 @@ async def test_a_valid_trace_is_kept_for_callbacks(fields: Any, headers: Any, tr
             await server.request("POST", "/v1/transactions", SAGA | fields, headers)
         ).status == 200
         assert server.machine.transactions.options(1).trace == trace
-
-
-@in_loop
-async def test_during_an_upgrade_only_options_and_large_meta_need_the_new_level(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async with served(level=STEP_DETAILS - 1) as server:
-        server.allow("http://r/")
-        monkeypatch.setattr(server.gateway, "send", send := Mock(wraps=server.gateway.send))
-        for fields, level in (
-            ({"meta": {"a": "x" * 4_000}}, STEP_DETAILS - 1),
-            ({"meta": {"a": "x" * 5_000}}, STEP_DETAILS),
-            ({"retry_interval": 5}, STEP_DETAILS),
-        ):
-            body = SAGA | URLS | fields
-            await server.request("POST", "/v1/transactions", body, {"traceparent": PARENT})
-            command = send.call_args.args[0]
-            assert LEVELS.since(command, LEVELS.version(command, STEP_DETAILS - 1)) == level
 
 
 @in_loop

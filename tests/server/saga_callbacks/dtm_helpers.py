@@ -7,7 +7,6 @@ from typing import Any
 
 from yarl import URL
 
-from raftcoord.commands import LEVELS
 from raftcoord.server.app import build
 from raftcoord.server.config.sections import DtmConfig
 from raftcoord.server.connections.server import HttpServer
@@ -25,11 +24,9 @@ CHECK = {"query_prepared": "http://r/check"}
 class Dtm(Leader):
     """Leader that serves dtm's routes, with branches that respond as scripted in `responses`."""
 
-    def __init__(
-        self, enabled: bool = True, level: int = LEVELS.highest, **settings: float
-    ) -> None:
+    def __init__(self, enabled: bool = True, **settings: float) -> None:
         config = DtmConfig(**settings)
-        super().__init__(dtm_timeout=config.branch_timeout, level=level)
+        super().__init__(dtm_timeout=config.branch_timeout)
         self.responses: dict[str, tuple[Any, ...]] = {}
         self.sent: list[HttpRequest] = []
         self.sender.send = self._branch

@@ -132,11 +132,10 @@ class Leader:
         allow: str = "http://r/",
         cluster: str = "test",
         dtm_timeout: float = 3,
-        level: int = LEVELS.highest,
         **limits: int,
     ) -> None:
         self.machine = Machine() if before is None else before.machine
-        start_at(self.machine, level)
+        start_at(self.machine, LEVELS.highest)
         self.node = LeaderNode(self.machine)
         if before is not None:
             self.node.applied = before.node.applied

@@ -11,7 +11,6 @@ from raftcoord.commands import (
     RetryCallbacks,
     RollbackTransaction,
     SetBudget,
-    level_of,
 )
 from raftcoord.machine.successor import Successor
 from raftcoord.server.config.sections import HttpConfig
@@ -265,15 +264,10 @@ async def test_access_control_and_hidden_headers(dtm: Dtm) -> None:
 
 
 @in_skipped_time
-async def test_it_needs_the_configuration_key_and_feature_level() -> None:
-    default, dtm = Dtm(enabled=HttpConfig().dtm), Dtm(level=3)
+async def test_it_needs_the_configuration_key() -> None:
+    default = Dtm(enabled=HttpConfig().dtm)
     assert await default.call("submit", "saga", 1) == 404
     assert "http.dtm_protocol" in default.text
-    assert await dtm.call("prepare", "tcc") == await dtm.call("abort", "tcc") == 200
-    assert await dtm.register(1) == 409
-    assert [level_of(entry) for entry in dtm.node.entries[-3:]] == [3, 3, 3]
-    await dtm.call("submit", "saga", gid="other", retry_limit=1)
-    assert level_of(dtm.node.entries[-1]) == 4
 
 
 @in_skipped_time

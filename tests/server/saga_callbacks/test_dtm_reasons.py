@@ -6,7 +6,6 @@ import pytest
 
 from raftcoord.commands import TransactionBounds
 from tests.server.saga_callbacks.dtm_helpers import CHECK, DAY, Dtm, with_dtm
-from tests.server.saga_callbacks.leader import in_skipped_time
 
 BALANCE = b'{"message": "Insufficient balance"}'
 REASON = f"branch 02 failed: {BALANCE.decode()}"
@@ -64,14 +63,6 @@ async def test_the_refusal_does_not_reveal_a_header(dtm: Dtm) -> None:
     await dtm.call("submit", "saga", 1, wait_result=True, branch_headers={"Token": "hunter2"})
     assert "bad token" in dtm.text
     assert "hunter2" not in dtm.text + await reason(dtm)
-
-
-@in_skipped_time
-async def test_level_3_names_only_the_branch() -> None:
-    dtm = Dtm(level=3)
-    dtm.responses["do2"] = (409, BALANCE)
-    assert await dtm.call("submit", "saga", 2, wait_result=True) == 409
-    assert await reason(dtm) == "branch 02 failed"
 
 
 @pytest.mark.parametrize("status", [500, 425])

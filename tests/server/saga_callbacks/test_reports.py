@@ -61,17 +61,6 @@ def test_a_report_is_recorded_once_although_its_entry_fails(fault: str) -> None:
     run()
 
 
-@in_skipped_time
-async def test_no_report_is_sent_during_an_upgrade() -> None:
-    leader = SagaLeader(level=3)
-    leader.script("a", 500, 500, 409)
-    await leader.begin("a")
-    await leader.after(1.5)
-    assert leader.callback(1, "a").attempts > 0
-    saga = await leader.after(10)
-    assert (saga.state, history(saga)) == ("finished", [])
-
-
 @pytest.mark.parametrize(
     "answer",
     [

@@ -132,11 +132,11 @@ async def test_redirects_share_the_request_timeout() -> None:
     assert (attempt.status, attempt.text) == (0, "no answer within 4 s")
 
 
-@pytest.mark.parametrize(("level", "options"), [(3, {}), (4, {"vote_attempts": 1})])
-def test_202_is_polled_without_backoff_or_many_entries(level: int, options: dict[str, int]) -> None:
+@pytest.mark.parametrize("options", [{}, {"vote_attempts": 1}])
+def test_202_is_polled_without_backoff_or_many_entries(options: dict[str, int]) -> None:
     @in_skipped_time
     async def run() -> None:
-        leader = SagaLeader(level=level)
+        leader = SagaLeader()
         leader.script("a", *[202] * 300)
         await leader.begin("a", **options)  # type: ignore[arg-type]
         before = leader.node.applied
@@ -150,11 +150,10 @@ def test_202_is_polled_without_backoff_or_many_entries(level: int, options: dict
     run()
 
 
-@pytest.mark.parametrize("level", [3, 4])
-def test_an_undo_does_not_wait_for_the_pause_after_a_202(level: int) -> None:
+def test_an_undo_does_not_wait_for_the_pause_after_a_202() -> None:
     @in_skipped_time
     async def run() -> None:
-        leader = SagaLeader(level=level)
+        leader = SagaLeader()
         leader.script("a", HttpResponse(202, headers={"Retry-After": "600"}))
         await leader.begin("a")
         await leader.after(2)

@@ -199,8 +199,8 @@ async def test_a_restored_cluster_lists_open_sagas_and_requests_no_vote() -> Non
     assert (transactions.count_of("lost"), len(transactions.progress.table)) == (0, 0)
 
 
-@pytest.mark.parametrize(("level", "size", "count"), [(3, 1_024, 16), (4, 16_384, 4)])
-def test_a_vote_counts_even_if_its_body_cannot_be_kept(level: int, size: int, count: int) -> None:
+def test_a_vote_counts_even_if_its_body_cannot_be_kept() -> None:
+    size, count = 16_384, 4
     full = b'"' + b"x" * (size - 2) + b'"'
     cases = [
         (b"OK", None),
@@ -216,7 +216,7 @@ def test_a_vote_counts_even_if_its_body_cannot_be_kept(level: int, size: int, co
 
     @in_skipped_time
     async def run() -> None:
-        leader, names = SagaLeader(level=level), ascii_lowercase[: len(cases)]
+        leader, names = SagaLeader(), ascii_lowercase[: len(cases)]
         for name, (body, _) in zip(names, cases, strict=True):
             leader.respond(name, body=body)
         await leader.begin(names)

@@ -207,7 +207,7 @@ class TransactionModel(Model[Transaction]):
             yield bare._replace(reason="forgotten"), None
         if awaited <= self._callbacks:  # callbacks may have been acknowledged unobserved
             yield bare, None
-            yield txn, None  # below feature level 4, or an abort that was still being undone
+            yield txn, None  # an abort that was still being undone
 
     def _awaited(self, txn: Transaction) -> frozenset[str]:
         """Return the participants whose acknowledgement keeps the transaction from shrinking."""

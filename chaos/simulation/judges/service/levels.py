@@ -1,7 +1,9 @@
 """Feature levels: an old build never finds an unsupported command in the log.
 
 - No entry needs a higher level than the log's, except the cluster's first command.
-- The level rises only as far as every member supports, and gets there in a healthy cluster.
+- No client's command is in the log below the lowest level that serves.
+- Above that level and the first command's, the level rises only as far as every member supports.
+  It gets there in a healthy cluster.
 - A node exits as too old only if the log's level exceeds its own.
 
 A member may be downgraded just after reporting its new build. The leader may still rely on that
@@ -16,7 +18,7 @@ from chaos.simulation.cluster import allowances
 from chaos.simulation.cluster.builds import NEW
 from chaos.simulation.judges.base import LEVELS, Judge
 from chaos.simulation.violation import Violation
-from raftcoord.commands import BATCHED, FoundCluster, RaiseLevel, decode, level_of
+from raftcoord.commands import Batch, FoundCluster, OpenSession, RaiseLevel, decode, level_of
 from raftcoord.consensus.raft.core import HEADER, REGULAR
 
 TOO_OLD = "upgrade this node"
@@ -29,6 +31,7 @@ class FeatureLevels(Judge):
     def __init__(self) -> None:
         self._ended: dict[str, tuple[float, int]] = {}
         self._risen = 0
+        self._founded_at = 0
         self._raises: dict[tuple[int, int], int] = {}
 
     def stopped(self, time: float, member: str, life: int, why: str) -> None:
@@ -46,7 +49,9 @@ class FeatureLevels(Judge):
             return
         payload, level = command[HEADER:], self._level_of(node)
         needed = level_of(payload)
-        if needed <= level:
+        if level < NEW.highest and self.world.profile.old and _has_new_field(payload):
+            needed = NEW.highest
+        if needed <= level and level >= NEW.lowest_served:
             return
         says = f"{member} leads a log of feature level {level} and appends entry {index}"
         kind = type(decode(payload, NEW).command)
@@ -54,12 +59,12 @@ class FeatureLevels(Judge):
             if any(one[:1] == REGULAR and 0 < at < index for one, at, _ in node.core.entries):
                 raise Violation(LEVELS, f"{says}, which founds a cluster that has commands")
             self._risen = max(self._risen, needed)
-            self._raises[index, term] = BATCHED
+            self._founded_at = max(self._founded_at, needed)
             return
         if kind is not RaiseLevel:
-            raise Violation(LEVELS, f"{says}, which needs {needed}")
+            raise Violation(LEVELS, f"{says}, which needs {max(needed, NEW.lowest_served)}")
         for name in sorted(node.core.history.current.members):
-            if self._knew(time, name) < needed:
+            if max(self._knew(time, name), NEW.lowest_served, self._founded_at) < needed:
                 text = f"{says}, which raises it to {needed}: {name} lacks support"
                 raise Violation(LEVELS, text)
         self._risen = max(self._risen, needed)
@@ -88,3 +93,10 @@ class FeatureLevels(Judge):
             if member.machine.level != known:
                 text = f"every member supports feature level {known}, and {name} has a log of level"
                 raise Violation(LEVELS, f"{text} {member.machine.level}")
+
+
+def _has_new_field(payload: bytes) -> bool:
+    """Return whether an entry uses the new build's field, whichever level it declares."""
+    envelope = decode(payload, NEW)
+    singles = envelope.split() if isinstance(envelope.command, Batch) else [envelope]
+    return any(isinstance(it.command, OpenSession) and it.command.meta for it in singles)

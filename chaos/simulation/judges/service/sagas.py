@@ -32,7 +32,6 @@ from chaos.workloads.runs import is_hook
 from chaos.workloads.sagas import SERVICE_URL
 from raftcoord.commands import (
     DROPPED_RESULT,
-    STEP_DETAILS,
     RetryCallbacks,
     TransactionBounds,
 )
@@ -118,8 +117,6 @@ class SagaRequests(Judge):
         """Add the unrecorded result that an undo carries, if its participant has given it."""
         name = undo["participant"]
         limit = TransactionBounds.STEP_RESULT_BYTES
-        if saga.level < STEP_DETAILS:
-            limit = TransactionBounds.RESULT_BYTES
         for vote, result in self._given[undo["transaction"], name]:
             if vote != "commit" or result is None:
                 continue
@@ -196,8 +193,6 @@ class SagaRequests(Judge):
     def _was_given(self, number: int, saga: Saga, name: str) -> bool:
         """Return whether a vote and its result have a source. Only a limit may drop a result."""
         one, together = TransactionBounds.STEP_RESULT_BYTES, TransactionBounds.STEP_RESULTS_BYTES
-        if saga.level < STEP_DETAILS:
-            one, together = TransactionBounds.RESULT_BYTES, TransactionBounds.RESULTS_BYTES
         left = together - sum(map(len, saga.results.values()))
         room = 0 if name in saga.over_budget else min(one, left)
         kept = saga.results.get(name)

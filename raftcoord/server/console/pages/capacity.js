@@ -45,16 +45,14 @@ export class Capacity {
     return rows.length > 0 && h("section", { class: "identities" }, content);
   }
 
-  summary({ enforced, memory, used, shrink, ...health }) {
+  summary({ memory, used, shrink, ...health }) {
     const texts = [...recordsOf(health, "problem"), ...recordsOf(health, "warning")].map(describe);
     const values = { used: size(used), budget: memory && size(memory) };
     return h(
       "section",
       { class: "budget" },
       h("p", null, t(memory ? "budget-use" : "use-without-budget", values), this.change("memory")),
-      enforced
-        ? h("p", null, t(shrink ? "shrinking-on" : "shrinking-off"), this.toggleShrink(!shrink))
-        : h("p", null, t("budget-needs-level")),
+      h("p", null, t(shrink ? "shrinking-on" : "shrinking-off"), this.toggleShrink(!shrink)),
       texts.length > 0 &&
         h(
           "ul",
@@ -121,7 +119,7 @@ export class Capacity {
   }
 
   why() {
-    return whyNot("admin", "cluster") ?? (this.budget.enforced ? null : t("budget-needs-level"));
+    return whyNot("admin", "cluster");
   }
 }
 

@@ -12,9 +12,6 @@ from functools import partial
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from msgspec.structs import replace
-
-from raftcoord.commands import BUDGETED
 from raftcoord.machine.budget import MEMORY, NAMES, SHARE, Share, Usage
 from raftcoord.machine.machine import Machine
 from raftcoord.server.operations.health.backlog import ROWS_PER_SECOND, SCAN_BATCH
@@ -93,8 +90,6 @@ class Capacity:
 
     def sample(self, machine: Machine, now: float) -> None:
         """Record the present use, and log each limit that has become low."""
-        if machine.level < BUDGETED:
-            return
         if self._limits != _limits(machine):  # a lowered limit would look like growth
             self._limits = _limits(machine)
             self._samples.clear()
@@ -106,10 +101,8 @@ class Capacity:
             self._last_low[outlook.limit_name] = now
 
     def outlooks(self, machine: Machine) -> list[Outlook]:
-        """Return the outlook of each feature. Below level 4, the budget limits none of them."""
+        """Return the outlook of each feature."""
         usages = sorted(machine.budget.usage(), key=lambda it: (it.name not in NAMES, it.name))
-        if machine.level < BUDGETED:
-            usages = [replace(usage, limit=None, free=None) for usage in usages]
         has_history = self._limits == _limits(machine)
         return [self._outlook(usage, has_history) for usage in usages]
 

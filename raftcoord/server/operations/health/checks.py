@@ -5,7 +5,7 @@ from functools import partial
 from math import inf
 from typing import Protocol
 
-from raftcoord.commands import BACKUPS_RECORDED, BUDGETED, BudgetBounds, Need, TransactionBounds
+from raftcoord.commands import BudgetBounds, Need
 from raftcoord.consensus.rules.slow_disks import delays_elections, majority_sync
 from raftcoord.consensus.settings import CoreSettings
 from raftcoord.consensus.status import LAGGING, NodeStatus, PeerStatus, available_voters
@@ -82,7 +82,7 @@ def problems_of(
 
 def warnings_of(machine: Machine) -> list[HealthProblem]:
     """Return advice that is no problem yet: an upgrade leaves a healthy cluster."""
-    if machine.level < BUDGETED or machine.budget.is_chosen:
+    if machine.budget.is_chosen:
         return []
     return [HealthProblem("no-budget")]
 
@@ -110,6 +110,7 @@ def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[HealthProblem]
         for name, member in members_of(status).items():
             found += _member_problems(status.id, name, member)
     found += [HealthProblem("other-cluster", node=status.id, member=it) for it in status.foreign]
+    found += [HealthProblem("member-too-old", node=status.id, member=it) for it in status.too_old]
     found += _address_problems(status)
     found += _level_problems(status)
     for alarm in alarms:
@@ -309,15 +310,12 @@ def _transaction_problems(context: HealthSources) -> Iterator[HealthProblem]:
 def memory_problems(context: HealthSources, caller: str | None) -> Iterator[HealthProblem]:
     """Yield a problem for each limit on memory that is nearly reached; see `problems_of`."""
     machine = context.machine
-    if machine.level >= BUDGETED:
-        yield from map(describe, shortages(context.capacity.outlooks(machine)))
-        for share in large_shares(machine):
-            is_named = may_name(machine.access, caller, share.identity)
-            yield describe_share(share if is_named else share._replace(identity=HIDDEN))
-        if warnings_of(machine) and machine.budget.used > BudgetBounds.MEMORY_LIMITS[MEMORY]:
-            yield HealthProblem("budget-needed")
-    elif (used := machine.transactions.bytes / TransactionBounds.TRACKED_BYTES) > NEARLY_FULL:
-        yield HealthProblem("transactions-nearly-full", percent=round(used * 100))
+    yield from map(describe, shortages(context.capacity.outlooks(machine)))
+    for share in large_shares(machine):
+        is_named = may_name(machine.access, caller, share.identity)
+        yield describe_share(share if is_named else share._replace(identity=HIDDEN))
+    if warnings_of(machine) and machine.budget.used > BudgetBounds.MEMORY_LIMITS[MEMORY]:
+        yield HealthProblem("budget-needed")
 
 
 def _share_problems(
@@ -330,7 +328,7 @@ def _share_problems(
 
 def _backup_problems(machine: Machine, max_age: float) -> Iterator[HealthProblem]:
     age = backup_age(machine)
-    if 0 < max_age < age and machine.level >= BACKUPS_RECORDED:
+    if 0 < max_age < age:
         yield (
             HealthProblem("no-backup")
             if age == inf

@@ -17,7 +17,7 @@ from math import ceil
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
-from raftcoord.commands import BUDGETED, KeyBounds
+from raftcoord.commands import KeyBounds
 from raftcoord.machine.budget import HISTORY, MEMORY
 from raftcoord.machine.machine import Machine
 from raftcoord.server.operations.health.capacity import NEARLY_FULL
@@ -191,4 +191,4 @@ class MemoryLimit:
         return max(size - self._machine.budget.buffer_size(KeyBounds.KEY_HISTORY_BYTES), 0)
 
     def _budget(self) -> int | None:
-        return self._machine.budget.limit(MEMORY) if self._machine.level >= BUDGETED else None
+        return self._machine.budget.limit(MEMORY)

@@ -23,9 +23,8 @@ def first_token(config: Config, machine: Machine, unix_time: float, *, is_auto: 
 def begins_closed(machine: Machine, status: NodeStatus) -> bool:
     """Return whether to found the cluster with `FoundCluster.closed`.
 
-    A restored cluster inherits the answer from its backup. A connected member of an older build
-    could not apply the command, so consensus would omit it, with its random ids and its first
-    token. Such a member admits everyone in any case.
+    A restored cluster inherits the answer from its backup. A connected member of the previous
+    release could not apply the command, and would stop. It admits everyone in any case.
     """
     levels = [status.known, *(peer.level or 0 for peer in status.peers.values() if peer.connected)]
     return not machine.transactions.ancestors and min(levels) >= BEGINS_CLOSED

@@ -16,7 +16,7 @@ from prometheus_client import ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
-from raftcoord.commands import BUDGETED, Need, TransactionBounds
+from raftcoord.commands import Need
 from raftcoord.consensus.status import NodeStatus
 from raftcoord.consensus.timing import BOUNDS, Timing
 from raftcoord.machine.budget import MEMORY
@@ -310,8 +310,8 @@ def _state(context: MetricSources) -> Iterator[Metric]:
 def _memory(context: MetricSources) -> Iterator[Metric]:
     """Yield the use of the memory budget. A limit or a time that does not exist is infinite."""
     machine = context.machine
-    is_budgeted, outlooks = machine.level >= BUDGETED, context.capacity.outlooks(machine)
-    budget = machine.budget.limit(MEMORY) if is_budgeted else None
+    outlooks = context.capacity.outlooks(machine)
+    budget = machine.budget.limit(MEMORY)
     yield _gauge("memory_budget_bytes", "Limit for the whole replicated state", budget or inf)
     low = shortages(outlooks)
     gauges: dict[str, tuple[str, Callable[[Outlook], float | None]]] = {
@@ -332,10 +332,8 @@ def _memory(context: MetricSources) -> Iterator[Metric]:
             gauge.add_metric((outlook.usage.name,), inf if value is None else value)
         yield gauge
     size = machine.transactions.bytes
-    space: float = TransactionBounds.TRACKED_BYTES
-    if is_budgeted:
-        (usage,) = (it.usage for it in outlooks if it.usage.name == "transactions")
-        space = inf if usage.free is None else min(size + usage.free, usage.limit or inf)
+    (usage,) = (it.usage for it in outlooks if it.usage.name == "transactions")
+    space = inf if usage.free is None else min(size + usage.free, usage.limit or inf)
     yield _gauge("transaction_bytes", "Counted size of the transactions", size)
     yield _gauge("transaction_limit_bytes", "Space for transactions", space)
 

@@ -24,7 +24,6 @@ from raftcoord.commands import (
     RegisterDtmBranch,
     TransactionBounds,
 )
-from raftcoord.commands.versions import STEP_DETAILS, TRACKED
 from raftcoord.errors import Malformed
 from raftcoord.server.context import AppContext
 from raftcoord.server.routes.transactions import check_url
@@ -174,14 +173,9 @@ def request_timeout(body: GlobalBody) -> int:
 
 
 def _retention(context: AppContext) -> int | None:
-    """Return `dtm.retention` in milliseconds, or None for the state machine's default.
-
-    An upgrade must not stop the transactions that the old level serves, so they get the default. A
-    cluster below `TRACKED` serves none: it may be new, and then the command waits for its level.
-    """
+    """Return `dtm.retention` in milliseconds, or None for the state machine's default."""
     retention = round(context.dtm.retention * 1000)
-    upgrading = TRACKED <= context.machine.level < STEP_DETAILS
-    return None if upgrading or retention == TransactionBounds.RETENTION else retention
+    return None if retention == TransactionBounds.RETENTION else retention
 
 
 def _vote_attempts(body: GlobalBody) -> int:

@@ -1,22 +1,17 @@
 """The request that begins a transaction."""
 
-from functools import partial
 from typing import Annotated, Any
 
 import msgspec
-from msgspec import msgpack, structs
+from msgspec import structs
 
 from raftcoord.commands import (
-    RUN_CLAIMS,
-    STEP_DETAILS,
-    TRACKED,
     Ask,
     BeginTransaction,
     CallbackOptions,
     Decide,
     TransactionBounds,
     Vote,
-    bounds,
 )
 from raftcoord.errors import (
     Forbidden,
@@ -113,33 +108,23 @@ def begin(context: AppContext, request: Request, body: Begin) -> BeginTransactio
 async def execute(
     context: AppContext, request: Request, command: BeginTransaction, *, for_workers: bool = False
 ) -> CommandResult:
-    """Submit a begin with the features that the cluster's level has when it is sent."""
-    for_level = partial(_for_level, context, request, command, for_workers)
-    return await submit(context, request, command, for_level=for_level)
-
-
-def _for_level(
-    context: AppContext, request: Request, command: BeginTransaction, for_workers: bool
-) -> BeginTransaction:
-    """Add the nonce, the trace context and `for_workers`, unless that would need a higher level."""
-    level, options = context.machine.level, command.options or CallbackOptions()
-    if for_workers and level >= RUN_CLAIMS:
+    """Submit a begin with a nonce for its callbacks, the trace context and `for_workers`."""
+    options = command.options or CallbackOptions()
+    if for_workers:
         command = structs.replace(command, for_workers=True)
-    if command.ask or (command.callbacks and level >= TRACKED):
+    if command.ask or command.callbacks:
         command = structs.replace(command, nonce=int.from_bytes(context.random_bytes(7)))
-    if command.callbacks and level >= STEP_DETAILS and TRACE.title() not in options.headers:
+    if command.callbacks and TRACE.title() not in options.headers:
         headers = request.headers
         if trace := trace_context(headers.get(TRACE, ""), headers.getall(TRACE_STATE, ())):
             command = structs.replace(command, options=structs.replace(options, trace=trace))
-    return command
+    return await submit(context, request, command)
 
 
 def _options(body: Begin) -> CallbackOptions | None:
-    """Return the options, or None if the request needs nothing of level `STEP_DETAILS`."""
+    """Return the options, or None if they are the defaults, which then take no space."""
     options = body.options(body.ask, has_urls=bool(body.callbacks))
-    # Even default options make the leader reject the command while an older member remains.
-    is_large = body.meta is not None and len(msgpack.encode(body.meta)) > bounds.META_BYTES
-    return options if is_large or options != CallbackOptions() else None
+    return None if options == CallbackOptions() else options
 
 
 def _callbacks(allowed: AllowList, given: dict[str, str]) -> dict[str, str]:

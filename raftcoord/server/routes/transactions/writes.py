@@ -197,8 +197,8 @@ def respond(
     context: AppContext, request: Request, command: Command, result: CommandResult
 ) -> Response:
     """Build the response to a command, omitting a guard that the caller may not read."""
-    # Commands report a skipped id as forgotten, as they do in version 0.1.0b, which may apply the
-    # same log. A participant would take that for an abort.
+    # Commands report a skipped id as forgotten, which is frozen in the released feature levels.
+    # A participant would take that for an abort.
     if isinstance(result.reply, Forgotten):
         number = result.reply.fields["id"]
         if context.machine.founding.skipped_transaction(number):
