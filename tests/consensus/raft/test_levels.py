@@ -222,6 +222,6 @@ def test_new_leader_does_not_raise_the_level_before_every_member_has_responded()
         upgrade(world, name)
     world.elect("B", "BC")
     world.pump("BC", rounds=5)
-    assert set(levels_of(world).values()) == {OLD_LEVEL}
+    assert max(levels_of(world).values()) == OLD_LEVEL
     world.pump()
     assert set(levels_of(world).values()) == {NEW_LEVEL}

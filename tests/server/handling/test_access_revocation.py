@@ -133,7 +133,7 @@ async def test_a_lagging_node_authenticates_after_catching_up(credential: str | 
 
 @pytest.mark.parametrize("is_held", [False, True])
 @in_loop
-async def test_a_request_to_a_node_that_catches_up_is_authenticated_afterwards(
+async def test_a_request_to_a_node_that_catches_up_is_authenticated_later(
     is_held: bool,
 ) -> None:
     """A node that starts empty learns of the level and of access control together."""
