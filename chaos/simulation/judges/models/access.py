@@ -4,7 +4,7 @@ The model is built from the commands that change access. A log entry is checked 
 before it. A response without an entry must be allowed by some state at or after its revision,
 because the server checks again when it responds and a right may have been restored by then.
 
-A holder releases without a rule, and a credential's waits end with it.
+From feature level 5 on, a holder releases without a rule, and a credential's waits end with it.
 """
 
 from __future__ import annotations
@@ -78,6 +78,9 @@ BY_TRANSACTION = (
 )
 """Commands whose permission `OwnerModel` checks."""
 _VERBS = {"rights.read": "read", "rights.acquire": "write", "rights.release": "write"}
+
+_HOLDERS_RELEASE = _WAITS_END = 5
+"""Feature levels of these rules."""
 
 
 class _Wait(NamedTuple):
@@ -155,11 +158,12 @@ class AccessModel(Model):
             return
         identity, credential = entry.envelope.identity, entry.envelope.credential
         if tables.credentials and not isinstance(command, _BY_NODES):
-            _check_command(tables, identity, credential, command)
+            _check_command(tables, identity, credential, command, entry.machine.level)
             if isinstance(command, ClaimRun | StepRun) and identity != OPERATOR:
                 _check_worker(tables, entry, command)
         if isinstance(entry.reply, Queued):
-            self._waiting[request_of(entry.envelope)] = _Wait(identity, credential)
+            ending = credential if entry.machine.level >= _WAITS_END else ""
+            self._waiting[request_of(entry.envelope)] = _Wait(identity, ending)
         if isinstance(command, PutCredential) and command.ttl is not None:
             self._expires[command.credential] = entry.now + command.ttl
         after = tables.changed(entry.revision, command)
@@ -189,7 +193,7 @@ class AccessModel(Model):
         for event in entry.events:
             if event.kind == "lock.released":
                 self._holders.pop(event.data.token, None)
-            elif event.kind == "lock.granted":
+            elif event.kind == "lock.granted" and entry.machine.level >= _HOLDERS_RELEASE:
                 self._holders[event.data.reply.token] = event.data.reply.owner
 
     def _check_waits(self, entry: Entry, tables: _Tables) -> None:
@@ -244,7 +248,9 @@ class AccessModel(Model):
         raise Violation(ACCESS, f"{text} {line.revision}, but the caller lacks permission")
 
 
-def _check_command(tables: _Tables, identity: str, credential: str, command: AnyCommand) -> None:
+def _check_command(
+    tables: _Tables, identity: str, credential: str, command: AnyCommand, level: int
+) -> None:
     if identity == OPERATOR or (isinstance(command, KeepAlive) and not identity):
         return
     text = f"{identity or 'anonymous'} runs {type(command).__name__}"
@@ -254,7 +260,7 @@ def _check_command(tables: _Tables, identity: str, credential: str, command: Any
         allowed = (Span.of_prefix(one.encode()) for one in tables.prefixes(identity, verb, "keys"))
         if not any(one.start <= span.start and span.end <= one.end for one in allowed):
             raise Violation(ACCESS, f"{text} without permission to {verb} {span}")
-    if isinstance(command, ReleaseLock | ReleaseLocks):
+    if isinstance(command, ReleaseLock | ReleaseLocks) and level >= _HOLDERS_RELEASE:
         return  # the model of locks checks that the caller was the holder
     for name in _names(command):
         if not tables.allows(identity, "write", name):

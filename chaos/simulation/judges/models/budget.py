@@ -3,7 +3,7 @@
 - A command that frees space or finishes begun work is never rejected for space.
 - New work is accepted only within the budget, the reserve, its feature's limit and its owner's
   share. It is rejected only close to one of them.
-- With access control, the owner is an identity, which is counted across features.
+- With access control, from level 5 on, the owner is an identity, which is counted across features.
   A lock counts for the identity of its session.
 - The running counts equal those of a node that restores a snapshot, and so counts from scratch.
 """
@@ -19,6 +19,8 @@ from chaos.simulation.judges.models.deadlines import PRIORITY_COMMANDS
 from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
+    BUDGETED,
+    IDENTITY_SHARES,
     AcquireLock,
     AddToKey,
     BudgetBounds,
@@ -96,7 +98,7 @@ class BudgetModel(Model):
 
     def _check(self, entry: Entry) -> None:
         before, self._before = self._before, None
-        if entry.last and entry.machine.access.begun:
+        if entry.last and _counts_identities(entry.machine):
             usages = _usage(entry.machine).items()
             self._before = {name: replace(it, owners=dict(it.owners)) for name, it in usages}
         command, reply = entry.command, entry.reply
@@ -118,7 +120,7 @@ class BudgetModel(Model):
             needed = LARGEST_JOIN if _may_add_ranges(command) else LARGEST_COMMAND
             if is_visible and self._room(entry, feature, owner) > needed:
                 raise Violation(BUDGET, f"new {feature} are rejected despite free space")
-        elif command is not None and entry.last:
+        elif command is not None and entry.last and entry.machine.level >= BUDGETED:
             grown = [CREATIONS.get(event.kind) for event in entry.events]
             for feature in ["keys"] if _creates_key(entry) else grown:
                 if feature and (room := self._room(entry, feature)) < 0:
@@ -161,7 +163,7 @@ class BudgetModel(Model):
         budget = self._limits.get("memory") or float("inf")
         own = self._limits.get(feature, defaults.get(feature)) or float("inf")
         usable = budget if feature in RESERVED_FOR else budget * UNRESERVED_PERCENT / 100
-        if entry.machine.access.begun:
+        if _counts_identities(entry.machine):
             identity = identity or entry.envelope.identity
             usable = min(usable + sum(usages[name].used for name in RESERVED_FOR), budget)
             in_all = sum(it.owners.get(identity, 0) for it in usages.values())
@@ -191,6 +193,10 @@ class BudgetModel(Model):
 
 def _usage(machine: Machine) -> dict[str, Usage]:
     return {usage.name: usage for usage in machine.budget.usage()}
+
+
+def _counts_identities(machine: Machine) -> bool:
+    return machine.access.begun and machine.level >= IDENTITY_SHARES
 
 
 def _may_add_ranges(command: object) -> bool:

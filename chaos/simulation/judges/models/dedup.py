@@ -107,9 +107,9 @@ def _check_events(duplicate: object, applied: Applied) -> None:
 
 
 def _is_same(reply: Outcome | None, first: Outcome | None) -> bool:
-    """Return whether a retry got the first reply."""
+    """Return whether a retry got the first reply. Feature level 1 stores fewer error fields."""
     if isinstance(reply, RaftcoordError) and isinstance(first, RaftcoordError):
         # Compare encodings, because a stored tuple comes back as a list.
-        is_equal = msgpack.encode(reply.fields) == msgpack.encode(first.fields)
-        return reply.slug == first.slug and is_equal
+        expected = {name: first.fields.get(name) for name in reply.fields}
+        return reply.slug == first.slug and msgpack.encode(reply.fields) == msgpack.encode(expected)
     return reply == first

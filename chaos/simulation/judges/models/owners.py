@@ -13,6 +13,8 @@ from chaos.simulation.judges.models.access import BY_TRANSACTION, AccessModel
 from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
+    BUDGETED,
+    TRANSACTION_PREFIXES,
     BeginTransaction,
     ForgetTransaction,
     SimpleAnswer,
@@ -29,19 +31,25 @@ class OwnerModel(Model):
 
     def __init__(self, access: AccessModel) -> None:
         self._access = access
+        self._level = 1
         self._names: dict[int, str] = {}
         self._identities: dict[int, str | None] = {}
         self._readers: dict[str, str] = {}
 
     def read(self, entry: Entry) -> None:
-        command, reply = entry.command, entry.reply
+        command, reply, level = entry.command, entry.reply, entry.machine.level
+        is_level_certain = level == self._level  # it may have risen in the middle of this entry
+        if entry.last:
+            self._level = level
         if isinstance(command, BeginTransaction) and isinstance(reply, TransactionAnswer):
             self._names[reply.id] = _name(command.key)
-            self._identities[reply.id] = entry.envelope.identity or None
+            if is_level_certain and level >= BUDGETED:
+                self._identities[reply.id] = entry.envelope.identity or None
         elif isinstance(command, SimplePrepare) and isinstance(reply, SimpleAnswer):
             self._names[reply.transaction] = command.key
-        self._check_command(entry)
-        self._check_events(entry)
+        if is_level_certain:
+            self._check_command(entry)
+            self._check_events(entry)
 
     def _check_command(self, entry: Entry) -> None:
         command, reply, identity = entry.command, entry.reply, entry.envelope.identity
@@ -53,9 +61,9 @@ class OwnerModel(Model):
         ):
             return
         if isinstance(command, BeginTransaction):
-            name = _name(command.key)
+            name = self._visible(_name(command.key))
         else:
-            name = self._names.get(command.id, "")
+            name = self._visible(self._names.get(command.id, ""))
         verb = "admin" if isinstance(command, ForgetTransaction) else "write"
         may = name.startswith(tuple(tables.prefixes(identity, verb, "transactions")))
         text = f"{type(command).__name__} of {identity} for the name {name!r}"
@@ -67,12 +75,16 @@ class OwnerModel(Model):
     def _check_events(self, entry: Entry) -> None:
         for event in entry.events:
             if isinstance(event.data, TransactionEvent) and int(event.key) in self._names:
-                expected = self._names[int(event.key)]
+                expected = self._visible(self._names[int(event.key)])
                 if event.data.name != expected:
                     text = (
                         f"{event.kind} of transaction {event.key} has the name {event.data.name!r}"
                     )
                     raise Violation(ACCESS, f"{text}; expected {expected!r}")
+
+    def _visible(self, name: str) -> str:
+        """Return a transaction's name as rules see it at the present level."""
+        return name if self._level >= TRANSACTION_PREFIXES else ""
 
     # Responses to clients, and requests to participants.
 

@@ -30,6 +30,7 @@ from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.judges.models.sessions import SessionModel
 from chaos.simulation.violation import Violation
 from raftcoord.commands import AcknowledgeRing, JoinRing, PutRing, RingChanged
+from raftcoord.commands.versions import PARTITION_GUARDS
 from raftcoord.errors import VersionForgotten
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.rings.segments import NO_OWNER
@@ -122,6 +123,8 @@ class PartitionModel(Model):
         self._rings: dict[str, Ring] = {}
         self._unchecked: set[str] = set()
         """Rings whose keys may have been settled in the current log entry."""
+        self._level = 1
+        """The feature level before the current log entry."""
 
     def start_from(self, machine: Machine) -> None:
         for name, ring in machine.rings.table.items():
@@ -145,6 +148,8 @@ class PartitionModel(Model):
             elif not _shows(self._rings[reply.name].dealing, entry.command):
                 text = f"version {reply.version} of ring {reply.name} lacks {entry.command}"
                 raise Violation(PARTITIONS, text)
+        if entry.last:
+            self._level = entry.machine.level
         if entry.last and self._unchecked:
             for name in sorted(self._unchecked & self._rings.keys()):
                 self._check_servers(entry.machine, name)
@@ -187,6 +192,8 @@ class PartitionModel(Model):
             member = dealing.owner_of(key)
             owner = None if member is None else Owner(member, dealing.members[member].session)
             state.assign(owner, version)
+            if self._level < PARTITION_GUARDS and owner != state.server:
+                state.usable.clear()  # the machine does not keep them yet
         self._unchecked.add(name)
 
     def _end_sessions(self, ended: set[int]) -> None:

@@ -11,11 +11,13 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
-from chaos.simulation.judges.base import BOUNDS, SAGAS
+from chaos.simulation.judges.base import BOUNDS, LEVELS, SAGAS
 from chaos.simulation.judges.models.budget import BudgetModel
 from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
+    BUDGETED,
+    STEP_DETAILS,
     AcknowledgeTransaction,
     BeginTransaction,
     CallbackOptions,
@@ -25,6 +27,9 @@ from raftcoord.commands import (
     TransactionBounds,
     VoteTransaction,
 )
+from raftcoord.machine.machine import Machine
+
+LEVEL = 3
 
 
 @dataclass(frozen=True)
@@ -32,6 +37,7 @@ class Saga:
     """State of a tracked transaction at one revision.
 
     Args:
+        level: feature level at its begin.
         results: participant → JSON; empty bytes if the result was dropped.
         over_budget: participants that lost their result to an exceeded budget.
         attempts: participant → recorded failures of its current request.
@@ -40,6 +46,7 @@ class Saga:
     """
 
     begin: BeginTransaction
+    level: int
     votes: dict[str, str]
     results: dict[str, bytes] = field(default_factory=dict)
     over_budget: frozenset[str] = frozenset()
@@ -90,13 +97,13 @@ class Saga:
     def _has_url(self, name: str) -> bool:
         return name in self.begin.callbacks
 
-    def after_vote(self, command: VoteTransaction) -> Saga:
+    def after_vote(self, command: VoteTransaction, level: int) -> Saga:
         new = {name: vote for name, vote in command.votes.items() if name not in self.votes}
         results = dict(self.results)
         for name, data in (command.results or {}).items():
             room = TransactionBounds.STEP_RESULTS_BYTES - sum(map(len, results.values()))
             if name in new:
-                results[name] = data if len(data) <= room else b""
+                results[name] = data if len(data) <= room or level < STEP_DETAILS else b""
         return replace(
             self,
             votes={**self.votes, **new},
@@ -150,8 +157,9 @@ class SagaModel(Model):
         if isinstance(command, AcknowledgeTransaction) and saga:
             self._put(entry, number, replace(saga, acked=saga.acked | {command.participant}))
         elif isinstance(command, ForgetTransaction) and saga:
+            shrunk = saga.finished and entry.machine.level >= BUDGETED
             given_up = bool(saga.given_up or saga.awaited)
-            self._put(entry, number, replace(saga, given_up=given_up, shrunk=saga.finished))
+            self._put(entry, number, replace(saga, given_up=given_up, shrunk=shrunk))
         elif isinstance(command, NoteCallbacks) and not isinstance(entry.reply, Exception):
             self._note(entry, command)
         if entry.last:
@@ -162,10 +170,13 @@ class SagaModel(Model):
         self._history.setdefault(number, []).append((entry.revision, saga))
 
     def _begin(self, entry: Entry, number: int, command: BeginTransaction) -> None:
-        if command.ask is None and not command.callbacks:
+        if command.ask is None and not (command.callbacks and entry.envelope.v > 1):
             return
+        if entry.machine.level < LEVEL:
+            text = f"transaction {number} is tracked at level {entry.machine.level}"
+            raise Violation(LEVELS, text)
         self.stored.add(number)
-        self._put(entry, number, Saga(command, dict(command.votes)))
+        self._put(entry, number, Saga(command, entry.machine.level, dict(command.votes)))
 
     def _vote(self, entry: Entry, command: VoteTransaction) -> None:
         saga, stored = self.latest[command.id], entry.machine.transactions.stored
@@ -176,7 +187,7 @@ class SagaModel(Model):
             dropped = {name: b"" for name in command.results or () if kept.get(name) == b""}
             saga = replace(saga, over_budget=saga.over_budget.union(dropped))
             command = msgspec.structs.replace(command, results=(command.results or {}) | dropped)
-        self._put(entry, command.id, saga.after_vote(command))
+        self._put(entry, command.id, saga.after_vote(command, entry.machine.level))
 
     def _note(self, entry: Entry, command: NoteCallbacks) -> None:
         for note in command.notes:
@@ -191,14 +202,37 @@ class SagaModel(Model):
     # Byte accounting.
 
     def _check_rows(self, entry: Entry) -> None:
-        """Check which transactions have a row. `BudgetModel` checks the bytes."""
+        """Check which transactions have a row, and below level 4 that it is charged for its data.
+
+        From level 4 on, a transaction is packed as it finishes, and `BudgetModel` checks the bytes.
+        """
         rows = entry.machine.transactions.progress.table.rows
-        wrong = rows.keys() - self.stored
+        packs = entry.machine.level >= BUDGETED
+        wrong = rows.keys() - self.stored if packs else rows.keys() ^ self.stored
         for number, saga in self.changed.items():
-            if (number in rows) == saga.finished:
+            if saga.level >= BUDGETED and (number in rows) == saga.finished:
                 wrong.add(number)
             results = sum(map(len, saga.results.values()))
-            if results > TransactionBounds.STEP_RESULTS_BYTES:
+            if results > (
+                TransactionBounds.STEP_RESULTS_BYTES if packs else TransactionBounds.RESULTS_BYTES
+            ):
                 raise Violation(BOUNDS, f"transaction {number} has {results} bytes of results")
+            if saga.awaited and number in rows and not packs:
+                data = results + len(msgspec.json.encode([saga.begin.meta, saga.begin.callbacks]))
+                if rows[number].size < data:
+                    text = f"transaction {number} holds {data} bytes but is charged"
+                    raise Violation(BOUNDS, f"{text} {rows[number].size}")
         if wrong:
             raise Violation(BOUNDS, f"the progress rows are wrong for transactions {sorted(wrong)}")
+        _check_total(entry.member, entry.machine)
+
+    def restored(self, time: float, member: str, machine: Machine) -> None:
+        _check_total(member, machine)
+
+
+def _check_total(member: str, machine: Machine) -> None:
+    progress = machine.transactions.progress
+    total = sum([row.size for row in progress.table.rows.values()])
+    if not progress.bytes == total <= TransactionBounds.TRACKED_BYTES:
+        text = f"{member} counts {progress.bytes} bytes for tracked transactions that have {total};"
+        raise Violation(BOUNDS, f"{text} the limit is {TransactionBounds.TRACKED_BYTES}")

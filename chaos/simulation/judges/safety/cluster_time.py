@@ -16,13 +16,10 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, NamedTuple
 
-from msgspec import msgpack
-
 from chaos.simulation.judges.base import LEASES, Judge
 from chaos.simulation.judges.safety import allowances
 from chaos.simulation.observer import AppliedEntry
 from chaos.simulation.violation import Violation
-from raftcoord.commands import FoundCluster
 from raftcoord.consensus.raft.core import HEADER, REGULAR
 
 RATE_ERROR = allowances.RATE_ERROR
@@ -30,7 +27,6 @@ ROUNDING = 2.0
 """Resolution of the difference of two timestamps, in ms; not an allowance."""
 TICK = 0.5
 """Virtual seconds between ticks, at which queues and pauses are sampled; not an allowance."""
-_FOUNDING = msgpack.encode(FoundCluster.__struct_config__.tag)
 
 
 @dataclass
@@ -167,10 +163,11 @@ class ClusterTime(Judge):
             self._check_ahead(time, stamp, index, is_deposed=term < self._term)
             if term == self._term and self._stall is None:
                 self._stall = (time, stamp)
-        # The leader appends a cluster's first command before its clock starts. The clock of a
-        # deposed leader stops, because its entries do not commit.
-        if leadership is not None and leads and term == self._term and _FOUNDING not in command:
-            self._check_pace(time, stamp, member, leadership)
+        # The clock of a deposed leader stops, because its entries do not commit.
+        if leadership is not None and leads and term == self._term:
+            is_opening = index <= self.world.hosts[member].node.core.noop_index
+            if not is_opening:  # a leader's clock starts after these entries
+                self._check_pace(time, stamp, member, leadership)
 
     def applied(self, entry: AppliedEntry) -> None:
         time, index = entry.time, entry.index
