@@ -5,8 +5,8 @@ Each listing and each round has a new thread or task, so no state passes from on
 
 import logging
 import math
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -18,9 +18,10 @@ from raftcoord.client.runtime.background import await_thread
 from raftcoord.client.runtime.callables import is_coroutine_function
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.failure_log import FailureLog, one_line
-from raftcoord.client.sagas.calls import Adapter
 from raftcoord.client.work import django_requests
-from raftcoord.client.work.adapters import BlockingAdapter, Event, Work
+from raftcoord.client.work.adapters import Adapter, AsyncAdapter, Event, Work
+from raftcoord.client.work.calls import Timeout, call
+from raftcoord.client.work.jobs import Jobs
 
 TICK: Final = 0.1
 """Most seconds between two looks at `stop`, the schedule and the timeouts."""
@@ -70,6 +71,8 @@ class PollerWorker:
         self._definition = definition
         self._once = once
         self._is_fenced = is_fenced
+        self._list_keys = self._caller_of(definition.list_keys)
+        self._poll = self._caller_of(definition.poll)
         grace = CANCEL_GRACE if is_coroutine_function(definition.poll) else 0.0
         self._schedule = Schedule(
             pause=None if once else definition.pause,
@@ -78,7 +81,7 @@ class PollerWorker:
         )
         self._member: PollerMember
         self._failures = FailureLog(_log)
-        self._jobs: set[Any] = set()
+        self._jobs = Jobs(adapter)
         self._reported: set[Turn] = set()
         self._listing: Any = None
         self._listing_began = -math.inf
@@ -115,13 +118,11 @@ class PollerWorker:
                 self._keep_listing()
             self._report_abandoned()
             while (work := self._next_round()) is not None:
-                self._jobs.add(self._adapter.spawn(work, self._next_round))
+                job = self._adapter.spawn(work, self._next_round)
+                self._jobs.add(job, job)
             pause = min(max(self._schedule.next_due() - now(), 0.0), TICK)
-            await self._adapter.wait_for_any([serving, *self._jobs], pause)
-            for job in [job for job in self._jobs if job.done()]:
-                self._jobs.remove(job)
-                if not job.cancelled():
-                    job.result()
+            await self._adapter.wait_for_any([serving, *self._jobs.futures()], pause)
+            self._jobs.collect()
 
     def _leave(self) -> None:
         self._schedule.stop()
@@ -133,13 +134,13 @@ class PollerWorker:
         self._schedule.close()
         self._leave()
         serving.add_done_callback(lambda done: done.cancelled() or done.exception())
-        has_left = serving.done()
-        for job in () if has_left else self._jobs:
-            job.cancel()
+        if not serving.done():
+            self._jobs.cancel()
         await self._adapter.wait_for_any([serving])
         # The last jobs have ended their rounds, but may still be closing Django's connections.
         deadline = now() + CANCEL_GRACE
-        while (jobs := [job for job in self._jobs if not job.done()]) and now() < deadline:
+        jobs = self._jobs.futures()
+        while (jobs := [job for job in jobs if not job.done()]) and now() < deadline:
             await self._adapter.wait_for_any(jobs, max(deadline - now(), 0.0))
         for job in jobs:
             job.cancel()
@@ -161,7 +162,7 @@ class PollerWorker:
             if now() >= self._listing_due:
                 self._listing_began = now()
                 self._listing = self._adapter.spawn(self._list())
-                self._jobs.add(self._listing)
+                self._jobs.add(self._listing, self._listing)
         elif listing.done():
             self._listing = None
             self._listing_due = now() + self._definition.refresh
@@ -171,7 +172,7 @@ class PollerWorker:
 
     async def _list(self) -> None:
         try:
-            self._schedule.set_keys(by_text(await self._call(self._definition.list_keys)))
+            self._schedule.set_keys(by_text(await self._list_keys()))
         except Exception as error:  # raised by user code
             if self._once:
                 raise
@@ -197,22 +198,14 @@ class PollerWorker:
         if not self._schedule.start(turn):
             return
         has_failed = True
-        logged: Exception | None = None
+        on_failure = partial(self._round_failed, key.text)
         try:
-            with nullcontext() if definition.around is None else definition.around(this):
-                try:
-                    await self._call(definition.poll, this, self._is_fenced)
-                except Exception as error:
-                    # Inside `around`, so that an error tracker finds this round's scope.
-                    self._round_failed(key.text, logged := error)
-                    raise
-            has_failed = logged is not None
-        except Exception as error:  # noqa: BLE001  # raised by user code
-            if error is not logged:
-                self._round_failed(key.text, error)
+            await self._poll(this, self._is_fenced, around=definition.around, on_failure=on_failure)
+            has_failed = False
+        except Exception:  # noqa: BLE001  # raised by user code; `on_failure` has logged it
+            return
         finally:
             this._has_ended = True
-            logged = None  # its traceback refers to this frame
             self._schedule.end(turn, has_failed=has_failed)
 
     def _round_failed(self, key: str, error: Exception) -> None:
@@ -229,42 +222,21 @@ class PollerWorker:
     def _overdue(self, subject: str) -> TimeoutError:
         return TimeoutError(f"{subject} has exceeded the timeout of {self._definition.timeout:g} s")
 
-    async def _call(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Call a function of the program: a coroutine within the timeout, else in a thread."""
-        if isinstance(self._adapter, BlockingAdapter):
-            return _call_blocking(function, *arguments)
-        if not is_coroutine_function(function):
-            call = partial(_call_and_close, function, *arguments)
-            return await await_thread("raftcoord-poller", call)
-        began, timeout = now(), self._definition.timeout
+    def _caller_of(self, function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
+        """Bind `call` to a function of the program, with the options that suit its kind."""
+        timeout = Timeout(None)  # a thread cannot be interrupted, so the worker's loop reports it
+        if is_coroutine_function(function):
+            timeout = Timeout(self._definition.timeout, str(self._overdue("the call")))
+        elif isinstance(self._adapter, AsyncAdapter):
+            function = partial(_call_in_thread, function)
+        return partial(call, self._adapter, function, timeout=timeout, exit_is_failure=True)
+
+
+async def _call_in_thread(function: Callable[..., Any], *arguments: Any) -> Any:
+    def call_and_close() -> Any:
         try:
-            return await self._adapter.call(partial(_await, function), arguments, timeout)
-        except TimeoutError as error:
-            if error.args or now() < began + timeout / 2:  # it is the function's own
-                raise
-            raise self._overdue("the call") from error
+            return function(*arguments)
+        finally:
+            django_requests.close_connections()
 
-
-@contextmanager
-def _exit_as_error() -> Iterator[None]:
-    try:
-        yield
-    except SystemExit as error:
-        raise RuntimeError(f"the function has called sys.exit({error.code!r})") from error
-
-
-async def _await(function: Callable[..., Any], arguments: Any) -> Any:
-    with _exit_as_error():
-        return await function(*arguments)
-
-
-def _call_blocking(function: Callable[..., Any], *arguments: Any) -> Any:
-    with _exit_as_error():
-        return function(*arguments)
-
-
-def _call_and_close(function: Callable[..., Any], *arguments: Any) -> Any:
-    try:
-        return _call_blocking(function, *arguments)
-    finally:
-        django_requests.close_connections()
+    return await await_thread("raftcoord-poller", call_and_close)

@@ -1,20 +1,18 @@
-"""One call of a step, an undo or a hook: inside `around`, and within its time limits."""
+"""Chooses the function and the timeout for one call of a step, an undo or a hook."""
 
 import logging
-from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, nullcontext
-from functools import partial
-from typing import Any, NamedTuple
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AbstractContextManager
+from typing import Any, NamedTuple, NoReturn
 
 from raftcoord.client.runtime.callables import is_coroutine_function
-from raftcoord.client.runtime.clock import now
-from raftcoord.client.sagas.functions import SagaStep, StepRefused
+from raftcoord.client.sagas.functions import SagaStep, StepFunction, StepRefused
 from raftcoord.client.sagas.messages import Message
-from raftcoord.client.work.adapters import AsyncAdapter, BlockingAdapter, StepFunction
+from raftcoord.client.work import calls
+from raftcoord.client.work.adapters import Adapter, BlockingAdapter
 from raftcoord.shared.saga_hooks import is_hook
 
 Around = Callable[[Message], AbstractContextManager[object]]
-Adapter = BlockingAdapter | AsyncAdapter
 _log = logging.getLogger("raftcoord.sagas")
 
 
@@ -52,64 +50,48 @@ def may_refuse(message: Message) -> bool:
     return message.decision is None or is_hook(message.participant)
 
 
-async def call(
+def call(
     adapter: Adapter, definition: Definition, message: Message, log_failure: Callable[[], None]
-) -> Any:
-    """Return or raise what the function does. `around` can neither hide that nor see a refusal.
+) -> Awaitable[Any]:
+    """Call the message's function. Awaiting that returns or raises what the function does.
 
     Args:
-        log_failure: called once while a failure is handled. That is inside `around`, so that an
-            error tracker which reads the log finds this run's scope.
+        log_failure: called while a failure is handled; see `on_failure` of `work.calls.call`.
     """
-    raised: list[BaseException] = []
-    try:
-        with nullcontext() if definition.around is None else definition.around(message):
-            try:
-                return await _call_in_time(adapter, definition, message)
-            except BaseException as error:
-                raised.append(error)
-                if not (isinstance(error, StepRefused) and may_refuse(message)):
-                    if isinstance(error, Exception):
-                        log_failure()
-                    raise
-        raise raised[0]
-    except Exception as error:
-        if error not in raised:  # `around` itself has failed
-            log_failure()
-        raise
-    finally:
-        raised.clear()  # the error refers to this frame
+    can_refuse = may_refuse(message)
+    function: StepFunction = _raise_missing
+    if (step := definition.steps.get(message.participant)) is not None:
+        function = step._do if can_refuse else step._undo
+        if step._db is not None and not (
+            isinstance(adapter, BlockingAdapter) or is_coroutine_function(function)
+        ):
+            function = step._db._in_thread(function)
+    return calls.call(
+        adapter,
+        function,
+        message,
+        timeout=_timeout_for(message, definition.attempt_timeout),
+        exit_is_failure=False,
+        around=definition.around,
+        on_failure=lambda _: log_failure(),
+        refusal=StepRefused if can_refuse else None,
+    )
 
 
-async def _call_in_time(adapter: Adapter, definition: Definition, message: Message) -> Any:
-    function = _function_for(adapter, definition, message)
-    limit = definition.attempt_timeout
+def _timeout_for(message: Message, limit: float | None) -> calls.Timeout:
+    """Return the saga's `attempt_timeout`, or the run's own timeout if that comes first."""
     if limit is None or (message.expires_in is not None and message.expires_in < limit):
-        return await adapter.call(function, message, message.expires_in)
+        return calls.Timeout(message.expires_in)
     subject = subject_of(message.participant, message.decision)
     text = f"{subject} of {message.key} has exceeded its attempt_timeout of {limit:g} s"
-    warning = adapter.call_later(limit, partial(_log.warning, "%s", text))
-    began = now()
-    try:
-        return await adapter.call(function, message, limit)
-    except TimeoutError as error:
-        is_functions_own = bool(error.args) or now() - began < limit / 2
-        if is_functions_own or isinstance(adapter, BlockingAdapter):
-            raise
-        raise TimeoutError(text) from error
-    finally:
-        warning.cancel()
+    return calls.Timeout(limit, text, _log)
 
 
-def _function_for(adapter: Adapter, definition: Definition, message: Message) -> StepFunction:
+def _raise_missing(message: Message) -> NoReturn:
+    """Fail in place of a function that this process lacks, so that `around` sees the error."""
     name = message.participant
-    if (step := definition.steps.get(name)) is None:
-        kind = "hook" if is_hook(name) else "step"
-        raise LookupError(
-            f"this process has no {kind} {name!r}; run `work` in a process that has it, and keep"
-            f" removed {kind}s with retired=True"
-        )
-    function = step._do if may_refuse(message) else step._undo
-    if step._db is None or isinstance(adapter, BlockingAdapter) or is_coroutine_function(function):
-        return function
-    return step._db._in_thread(function)
+    kind = "hook" if is_hook(name) else "step"
+    raise LookupError(
+        f"this process has no {kind} {name!r}; run `work` in a process that has it, and keep"
+        f" removed {kind}s with retired=True"
+    )

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from raftcoord.client.runtime.callables import check_callback, display_name
 from raftcoord.client.sagas.messages import Message
-from raftcoord.client.work.adapters import StepFunction
 from raftcoord.errors import Malformed
 from raftcoord.shared import arguments
 
@@ -17,6 +16,7 @@ if TYPE_CHECKING:
 
 Function = Callable[..., Any]
 """Takes a `Message`, and with `db=` also a connection."""
+StepFunction = Callable[[Message], Any]
 F = TypeVar("F", bound=Function)
 
 

@@ -1,7 +1,7 @@
 """Adapters that let one coroutine work with `Client` and with `AsyncClient`.
 
-With `Client` the coroutine never suspends and needs no event loop, so a step runs in the caller's
-thread like any other blocking function.
+With `Client` the coroutine never suspends and needs no event loop, so a program's function runs in
+the caller's thread like any other blocking function.
 """
 
 import asyncio
@@ -11,17 +11,13 @@ from collections.abc import Callable, Collection, Coroutine
 from concurrent import futures
 from contextlib import suppress
 from contextvars import copy_context
-from functools import partial
 from typing import Any, TypeVar
 
-from raftcoord.client.aio.cancel_scope import CancelScope
 from raftcoord.client.aio.client import AsyncClient
 from raftcoord.client.core import Core
 from raftcoord.client.locks.locker import Locker
 from raftcoord.client.runtime import threads, waits
-from raftcoord.client.runtime.callables import ensure_finished, is_coroutine_function
-from raftcoord.client.runtime.interpreter import Cancellation
-from raftcoord.client.sagas.messages import Message
+from raftcoord.client.runtime.callables import is_coroutine_function
 from raftcoord.client.sync.client import Client
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.work import django_requests
@@ -30,7 +26,6 @@ from raftcoord.shared import arguments
 from raftcoord.shared.coroutines import complete
 
 T = TypeVar("T")
-StepFunction = Callable[[Message], Any]
 Work = Coroutine[Any, Any, None]
 Following = Callable[[], Work | None]
 Event = threading.Event | asyncio.Event
@@ -57,10 +52,6 @@ class BlockingAdapter:
     async def request(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine that uses `connection`."""
         return self.client._core.background.run(coroutine)
-
-    async def call(self, function: StepFunction, message: Message, timeout: float | None) -> Any:
-        """Call a step. The timeout has no effect, because a thread cannot be interrupted."""
-        return ensure_finished(function, function(message))
 
     def call_later(self, seconds: float, function: Callable[[], object]) -> Any:
         """Call a function after a delay, unless `cancel` is called on the result."""
@@ -138,29 +129,6 @@ class AsyncAdapter:
     async def request(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return await coroutine
 
-    async def call(self, function: Callable[[T], Any], message: T, timeout: float | None) -> Any:
-        if (task := asyncio.current_task()) is not None and task.cancelling():
-            await asyncio.sleep(0)  # an undelivered cancellation must not pass for the step's error
-        # Not `asyncio.timeout`, which raises CancelledError if the step's `TaskGroup` has failed.
-        scope = CancelScope()
-        cancel = partial(scope.cancel, Cancellation("the step has timed out"))
-        timer = None if timeout is None else self.call_later(timeout, cancel)
-        try:
-            return ensure_finished(function, await resolve(function(message)))
-        except (TimeoutError, asyncio.CancelledError) as error:
-            is_timeout = scope.exit(error)
-            if is_timeout or (scope.has_cancelled and isinstance(error, TimeoutError)):
-                await django_requests.await_thread()  # no undo or retry may overtake the step
-            if is_timeout:
-                raise TimeoutError from error
-            if isinstance(error, TimeoutError) or scope.is_cancelling():
-                raise
-            raise RuntimeError("the step awaited a cancelled task") from error
-        finally:
-            scope.exit(None)
-            if timer is not None:
-                timer.cancel()
-
     def spawn(self, coroutine: Work, following: Following | None = None) -> Any:
         job = (
             self._runs.execute(coroutine)
@@ -194,7 +162,10 @@ class AsyncAdapter:
                 await stop.wait()
 
 
-def adapter_for(client: object) -> BlockingAdapter | AsyncAdapter:
+Adapter = BlockingAdapter | AsyncAdapter
+
+
+def adapter_for(client: object) -> Adapter:
     """Return the adapter for an argument that must be a client. Raises WrongType."""
     if not isinstance(client, Client | AsyncClient):
         text = f"client must be a Client or an AsyncClient, not {type(client).__name__}"

@@ -1,13 +1,13 @@
-"""The jobs of a worker, each of which executes one run at a time."""
+"""The jobs of a worker, each of which executes one run, round or listing at a time."""
 
 from collections.abc import Collection, Hashable
 from typing import Any
 
-from raftcoord.client.sagas.calls import Adapter
+from raftcoord.client.work.adapters import Adapter
 
 
 class Jobs:
-    """The jobs of one call of `Saga.work`. Only that call uses it."""
+    """The jobs of one call of `Saga.work` or `Poller.work`. Only that call uses it."""
 
     def __init__(self, adapter: Adapter) -> None:
         self._adapter = adapter

@@ -218,13 +218,15 @@ def test_hanging_listing_is_reported_and_stops_no_round(driver, monkeypatch):
         may_end.set()
 
 
-def test_sys_exit_fails_only_its_round(driver, caplog):
+@pytest.mark.parametrize("is_plain", [False, True])
+def test_sys_exit_fails_only_its_round(driver, caplog, is_plain):
     async def exiting(this):
         sys.exit(3)
 
     async def scenario(d):
         pollers = Poller(RING, pause=1)
-        pollers.poll(exiting if isinstance(d, AsyncDriver) else lambda this: sys.exit(3))
+        is_awaited = isinstance(d, AsyncDriver) and not is_plain
+        pollers.poll(exiting if is_awaited else lambda this: sys.exit(3))
         await d.call(pollers.work(d.client, once=True))
 
     driver.run(scenario)
@@ -269,6 +271,25 @@ def test_around_sees_a_failure_but_cannot_swallow_it(driver):
 
     driver.run(scenario)
     assert seen == {("a", ConnectionError), ("b", type(None))}
+
+
+def test_around_cannot_swallow_a_cancellation(cluster):
+    async def scenario(d):
+        jobs = []
+
+        def around(this):
+            jobs.append(asyncio.current_task())
+            return suppress(BaseException)
+
+        tenants = Tenants(d, ["a"], around=around)
+        tenants.hanging.add("a")
+        task = asyncio.create_task(tenants.work())
+        await d.until(lambda: tenants.running)
+        task.cancel()
+        await asyncio.wait([task])
+        assert [job.cancelled() for job in jobs] == [True]
+
+    AsyncDriver(cluster).run(scenario)
 
 
 def test_cancellation_interrupts_the_rounds_and_leaves(cluster):

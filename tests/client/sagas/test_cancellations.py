@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from raftcoord.client import Saga
+from raftcoord.client.work import calls
 from raftcoord.client.work.adapters import AsyncAdapter
 from tests.client.helpers import fail_task_group
 
@@ -22,6 +23,31 @@ def test_timeout_after_a_failed_task_group_is_a_failed_attempt(world):
         await asyncio.sleep(60)
 
     assert "attempt_timeout" in world.run(lambda client: last_error(saga, client))
+
+
+def test_steps_own_timeout_is_not_reported_as_the_attempt_timeout(world):
+    saga = Saga("order", attempt_timeout=10)
+
+    @saga.step
+    async def step(message):
+        async with asyncio.timeout(9):
+            await asyncio.sleep(60)
+
+    assert world.run(lambda client: last_error(saga, client)) == "TimeoutError"
+
+
+@pytest.mark.parametrize(("arguments", "text"), [((), "attempt_timeout"), (["mine"], "mine")])
+def test_cancellation_turned_into_a_timeout_error_keeps_or_gets_a_text(world, arguments, text):
+    saga = Saga("order", attempt_timeout=1)
+
+    @saga.step
+    async def step(message):
+        try:
+            await asyncio.sleep(60)
+        except asyncio.CancelledError:
+            raise TimeoutError(*arguments) from None
+
+    assert text in world.run(lambda client: last_error(saga, client))
 
 
 def test_timeout_stops_a_loop_around_wait_for(world):
@@ -86,7 +112,12 @@ def test_cancellation_that_is_undelivered_at_the_start_of_a_step_stays_one(world
     async def scenario(client):
         async def call():
             asyncio.current_task().cancel()
-            await AsyncAdapter(client).call(lambda _: asyncio.sleep(60), None, None)
+            await calls.call(
+                AsyncAdapter(client),
+                lambda: asyncio.sleep(60),
+                timeout=calls.Timeout(None),
+                exit_is_failure=False,
+            )
 
         calling = asyncio.create_task(call())
         await asyncio.wait([calling])
