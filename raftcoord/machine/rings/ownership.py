@@ -1,6 +1,33 @@
 """The ranges that each member of a ring may serve, and their difference between two moments.
 
-One difference serves all members, and only the points or buckets that changed are compared.
+Each member watches its ranges, and after a change must learn which it has lost and gained. A ring
+can have 1,000 members and 131,072 points, of which one change moves few. Two simpler ways fail:
+
+- Listing each member's ranges again would cost the whole ring for every change.
+- Comparing the points of two versions shows who owns a range. In a handoff ring, the owner may not
+  serve that range until the former owner has released it, which changes no point.
+
+So a node captures an `Ownership` for each round of messages, and `since` compares it with the
+previous one. That one difference serves all members. Without handoff, the owner may serve at once,
+and only the points that differ are compared. With handoff, a segment is in one of two states:
+
+- *moving*: its former owner may still be serving it. It is among no member's pieces.
+- *settled*: it has no former owner, or that one has acknowledged the loss or lost its session. It
+  is a piece of its owner.
+
+`since` compares the settled segments only in the buckets where they can differ:
+
+- *rewritten*: the bucket's row is another object than before.
+- *shifted*: the bucket follows one whose end has moved. A segment stores only its last position, so
+  this bucket's first segment now begins elsewhere.
+- *released*: the bucket had a moving segment, and the record of its former owner has changed. An
+  acknowledgement rewrites no bucket, so each `since` notes the former owners that each bucket waits
+  for, and the next one uses those notes. Without notes, `since` compares all buckets.
+
+The computations yield to the event loop, so the machine may apply commands in between. They depend
+on the machine replacing its records and buckets, and never changing one in place. A capture then
+needs to copy only references, which it does before its first yield, and a row that is still the
+same object is unchanged.
 """
 
 from abc import ABC, abstractmethod

@@ -1,9 +1,42 @@
-"""One HTTP connection, served by aiohttp.
+"""One HTTP connection: aiohttp's protocol object, with the rules that a Raft node needs beyond it.
 
-The end of the input does not show whether the client has gone or has only closed its sending side
-(RFC 9112 §9.6). Complete requests therefore still get their responses, unless they have called
-`Request.end_with_input`; one that has to wait in the start queue is rejected. asyncio cannot keep a
-TLS connection half open.
+Clients share the event loop with Raft's heartbeats, and some of their requests acquire locks.
+aiohttp's own connection falls short of that in four ways:
+
+1. It parses input as soon as that arrives. The loop reads all sockets before it runs its timers, so
+   thousands of requests at once would delay the heartbeats until an election. Here each turn of the
+   loop parses a limited number of reads, and cleans up a limited number of lost connections.
+2. It takes the end of the input for a disconnect. But the client may only have closed its sending
+   side, and the node cannot tell which (RFC 9112 §9.6). Responding to every such request would fail
+   too, because a dead client would keep its lock or its place in a queue. So complete requests get
+   their responses unless they have called `Request.end_with_input`. One that would have to wait in
+   the start queue is rejected.
+3. It limits only idle time, so a client that never completes a head occupies a connection for
+   `KEEP_ALIVE`. Here that client gets status 408 after `HEAD_TIMEOUT`.
+4. It speaks no HTTP/2, which gRPC clients send to the same port.
+
+A connection has a protocol, which changes only from undecided to HTTP/1.1 or HTTP/2, and from
+HTTP/1.1 to a stream:
+
+- *undecided* (`_first_bytes` is not None): the input so far may be the start of HTTP/2's preface.
+- *HTTP/1.1*: the connection is *idle* while aiohttp waits for a head (`_awaits_request`). It *owes*
+  a response from a request's last byte until that response is written (`_owes_response`).
+- *stream* (`carries_stream`): the input is WebSocket frames, so no head is timed.
+- *HTTP/2* (`_http2`): another protocol object gets the input. This one still counts in the limits.
+
+Independently of that, its input is in one of these states:
+
+- *open*: each read is parsed at once if the turn admits it.
+- *deferred* (`_deferred`): a read waits in `Shared.inputs`. Later reads are appended to it, which
+  keeps their order. Above `MAX_DEFERRED` bytes, all of them are parsed at once.
+- *ended* (`_input_ended`): the connection stays open only while it owes a response. With TLS it
+  closes at once, because asyncio cannot keep such a connection half open.
+- *lost*: deferred input is dropped. The request in progress is cancelled, and the connection leaves
+  the limits, only when `Shared.closes` runs `_clean_up`.
+
+This depends on aiohttp's private state, which `binding` names, and on a call of `begin` before each
+request is handled. The subclass in `reading` serves simple requests without aiohttp, so aiohttp's
+counts omit those: only `_request` shows that one of them is in progress.
 """
 
 import asyncio
