@@ -17,10 +17,10 @@ from raftcoord.client.runtime.clock import now
 from raftcoord.client.sagas.attempts import Attempts, put_bounded
 from raftcoord.client.sagas.backoff import Backoff
 from raftcoord.client.sagas.beginning import PROBE_INTERVAL
-from raftcoord.client.sagas.calls import Adapter, Definition
+from raftcoord.client.sagas.calls import Definition
 from raftcoord.client.sagas.claims import ClaimedRun, Holder
 from raftcoord.client.transport.retries import is_transient
-from raftcoord.client.work.adapters import Work
+from raftcoord.client.work.adapters import Adapter, Work
 from raftcoord.client.work.jobs import Jobs
 from raftcoord.errors import RaftcoordError
 

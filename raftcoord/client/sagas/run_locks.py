@@ -6,10 +6,10 @@ from typing import Any, Protocol
 from raftcoord.client.aio.transactions import AsyncTrackedTransaction
 from raftcoord.client.locks.grants import BaseGrant
 from raftcoord.client.options import LockOptions
-from raftcoord.client.sagas.calls import Adapter, Definition
+from raftcoord.client.sagas.calls import Definition
 from raftcoord.client.sync.transactions import TrackedTransaction
 from raftcoord.client.transactions import Vote
-from raftcoord.client.work.adapters import resolve
+from raftcoord.client.work.adapters import Adapter, resolve
 from raftcoord.shared.saga_hooks import is_hook
 
 Tracked = TrackedTransaction | AsyncTrackedTransaction
