@@ -72,12 +72,12 @@ groups:
           what_to_do: "`raftcoord cluster show` names the entry. Please report it with the node's log."
 
       - alert: RaftcoordProblems
-        # One alert per code, so that a silence hides no other problem. Nodes before 0.4.0 report no codes.
-        expr: raftcoord_problems_by_code > 0 or (raftcoord_problems > 0 unless ignoring (code) raftcoord_problems_by_code)
+        # One alert per code, so that a silence hides no other problem.
+        expr: raftcoord_problems_by_code > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} has been reporting a problem for 5 minutes{{ with $labels.code }}: {{ . }}{{ end }}."
+          summary: "{{ $labels.instance }} has been reporting a problem for 5 minutes: {{ $labels.code }}."
           what_to_do: "Run `raftcoord cluster show` for details."
 
       - alert: RaftcoordChangesLeaders
