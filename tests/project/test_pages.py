@@ -46,7 +46,7 @@ def test_curl_examples_show_errors() -> None:
 
 
 def test_only_the_pages_on_upgrades_and_formats_describe_earlier_versions() -> None:
-    history = re.compile(r"feature\s+level|\blevel\s+\d|\b0\.[12]\.0", re.I)
+    history = re.compile(r"feature\s+level|\blevel\s+\d|(?<![\d.])0\.[1-7]\.0", re.I)
     texts = {page.name: text for page in PAGES if history.search(text := page.read_text())}
     written = {name for name, text in texts.items() if not text.startswith("<!-- generated")}
     assert written == {"CHANGELOG.md", "upgrades.md", "formats.md"}

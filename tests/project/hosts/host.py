@@ -16,7 +16,6 @@ from typing import Any
 from chaos.nemesis import namespace
 from cluster.harness.child import Helper
 from cluster.harness.waiting import wait_for
-from tests.project.runner import ROOT
 
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 _PYTHON = f"/run/python/bin/python{sysconfig.get_python_version()}"
@@ -85,8 +84,7 @@ class Shell:
 
 
 def workstation(folder: Path) -> Shell:
-    """Return a shell with this checkout's raftcoord, and an scp that reaches the site's hosts."""
-    python = f"PYTHONPATH={shlex.quote(str(ROOT))} exec {shlex.quote(sys.executable)} -P"
+    """Return a shell with an scp that reaches the site's hosts."""
     scp = f"""\
 for target; do :; done
 address=${{target#root@}}
@@ -95,9 +93,15 @@ while [ $# -gt 1 ]; do
     shift
 done
 """
-    programs = {"raftcoord": f'{python} -m raftcoord "$@"', "python3": f'{python} "$@"', "scp": scp}
-    _write_programs(folder / "bin", programs)
+    _write_programs(folder / "bin", {"scp": scp})
     return Shell(folder / "workstation", f"{folder / 'bin'}:{SYSTEM_PATH}", [])
+
+
+def install_on_workstation(folder: Path, source: Path) -> None:
+    """Let the workstation's `raftcoord` and `python3` use the package in `source`."""
+    python = f"PYTHONPATH={shlex.quote(str(source))} exec {shlex.quote(sys.executable)} -P"
+    programs = {"raftcoord": f'{python} -m raftcoord "$@"', "python3": f'{python} "$@"'}
+    _write_programs(folder / "bin", programs)
 
 
 class Host(Shell):
@@ -202,7 +206,7 @@ class Host(Shell):
 
 
 def _write_programs(folder: Path, programs: dict[str, str]) -> None:
-    folder.mkdir(parents=True)
+    folder.mkdir(parents=True, exist_ok=True)
     for name, script in programs.items():
         (folder / name).write_text(f"#!/bin/sh -e\n{script}\n")
         (folder / name).chmod(0o755)

@@ -16,12 +16,13 @@ from raftcoord.client import Client
 from raftcoord.server.app import ALL
 from tests.cli.backups.files import backdate
 from tests.project.hosts.site import NODES, Site
-from tests.project.hosts.steps import DOCS, blocks_of
+from tests.project.hosts.steps import DOCS, blocks_of, steps_under
 from tests.project.saga_runbook import saga_blocks
 from tests.server.handling.access_helpers import ANY_IDENTITY, OPEN, QUERIES, body_of, named
 
 DEPLOYMENT, RUNBOOKS = "operate/deploy.md", "operate/runbooks.md"
 SECURITY, UPGRADES = "operate/security.md", "operate/upgrades.md"
+FROM_EARLIER = "Upgrade from an earlier release"
 CERTIFICATES = "operate/certificates.md"
 DAY = 86_400
 
@@ -52,8 +53,10 @@ def all_procedures(site: Site) -> None:
     restore(site)
     expect_changed_configuration(site)  # all nodes have restarted by now
     recover(site)
+    # `mishaps.upgrade_from_0_7_0` runs these steps.
+    from_earlier = {block for step in steps_under(UPGRADES, FROM_EARLIER) for block in step.blocks}
     for page in (DEPLOYMENT, RUNBOOKS, SECURITY, UPGRADES):
-        assert not blocks_of(page) - saga_blocks() - site.followed, (
+        assert not blocks_of(page) - saga_blocks() - from_earlier - site.followed, (
             f"{page} has code that did not run"
         )
 

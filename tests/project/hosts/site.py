@@ -18,7 +18,7 @@ import pytest
 from chaos.nemesis import namespace
 from cluster.harness.connect import ConnectOptions
 from raftcoord.client import Client
-from tests.project.hosts.host import Host, Shell, workstation
+from tests.project.hosts.host import Host, Shell, install_on_workstation, workstation
 from tests.project.hosts.steps import DOCS, Step, steps_under
 from tests.project.runner import ROOT
 
@@ -52,7 +52,8 @@ class Site:
         return self._hosts[name]
 
     def use_build(self, source: Path) -> None:
-        """Let the workstation's wheel install the package in this folder."""
+        """Let the workstation run the package in this folder, and let its wheel install it."""
+        install_on_workstation(self.folder, source)
         build = self.folder / "builds" / source.name
         if not build.exists():
             shutil.copytree(source / "raftcoord", build / "raftcoord")
