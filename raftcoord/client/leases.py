@@ -45,8 +45,6 @@ MAX_RESOURCES: Final = 900
 """Most resources attached to one session; the cluster's limit is 1,024."""
 RETRY_DELAY: Final = 0.5
 """Seconds before a failed renewal or closing of a session is retried."""
-VERIFY_BATCH: Final = 64
-"""Number of grants verified concurrently."""
 IDLE_TIMEOUT: Final = 30.0
 """Seconds after which a session without resources is closed."""
 CHECK_INTERVAL: Final = 5.0
@@ -106,8 +104,7 @@ class Lease:
         end_reason: why the session ended; None while it is believed to be alive.
         last_error: why the last renewal failed, if it did.
         has_lost_cancels: whether a request to cancel a wait got no response, and may yet end one.
-        lists_revoked: whether renewal responses list revoked grants.
-        newest_revoked: the highest token that they have listed; see `revoke`.
+        newest_revoked: the highest token that renewals have listed as revoked; see `revoke`.
         logs_stall: whether to log a warning if a stall of this process ends the lease.
     """
 
@@ -118,7 +115,6 @@ class Lease:
         self.end_reason: str | None = None
         self.last_error: str | None = None
         self.has_lost_cancels = False
-        self.lists_revoked = True
         self.newest_revoked = 0
         self.logs_stall = True
         self._process = os.getpid()
@@ -306,11 +302,7 @@ class LeaseManager:
         closes_ended: whether to close a session as soon as the client counts it as ended.
         is_wanted: returns whether user code can still release its resources. If not, renewal stops.
         check_holders: starts a check for resources of a session whose holder is gone.
-        verify: checks a grant with the cluster and notifies its holder if it is gone. Used while
-            renewal responses do not list revoked grants.
     """
-
-    verify: Callable[[Any], Coroutine[Any, Any, None]]
 
     def __init__(
         self,
@@ -332,7 +324,6 @@ class LeaseManager:
         self._renewers: dict[Lease, asyncio.Task[None]] = {}
         self._attempts: dict[asyncio.Task[bool], Lease] = {}
         self.is_closed = False
-        self._verifying: dict[Lease, asyncio.Task[None]] = {}
 
     def find(self, ttl: float, resource: object, size: int = 1) -> Lease | None:
         """Attach the resource to an open session for this TTL and return that, or None."""
@@ -454,40 +445,12 @@ class LeaseManager:
             if lease.remaining() > 0 and sent >= lease.renewed_at:
                 lease.renewed(sent)
                 value = response.value if isinstance(response.value, dict) else {}
-                self._handle_revoked(lease, value.get("revoked"))
+                lease.revoke(value.get("revoked", ()))
                 if "term" in value:
                     self._connection.nodes.term.report(value["term"])
                 self._connection.nodes.keep_standby()
             return True
         return False
-
-    def _handle_revoked(self, lease: Lease, revoked: list[dict[str, Any]] | None) -> None:
-        """Notify holders of the grants that the response to a renewal lists as revoked.
-
-        Args:
-            revoked: None if the response has no such list, as in a cluster that is being upgraded.
-        """
-        listed_before, lease.lists_revoked = lease.lists_revoked, revoked is not None
-        lease.revoke(revoked or ())
-        # The first list after an upgrade lacks grants that were revoked just before it.
-        if not (listed_before and lease.lists_revoked) and lease not in self._verifying:
-            task = asyncio.get_running_loop().create_task(self._verify(lease))
-            self._verifying[lease] = task
-            task.add_done_callback(lambda _: self._verifying.pop(lease, None))
-
-    async def _verify(self, lease: Lease) -> None:
-        """Check with the cluster that each grant of a session is still held."""
-
-        async def verify(grant: Revocable) -> None:
-            async with self._connection.deadlines.exempt():
-                await self.verify(grant)
-
-        grants = [resource for resource in lease.resources() if isinstance(resource, Revocable)]
-        for at in range(0, len(grants), VERIFY_BATCH):
-            checks = [verify(resource) for resource in grants[at : at + VERIFY_BATCH]]
-            for error in await asyncio.gather(*checks, return_exceptions=True):
-                if isinstance(error, Exception) and not isinstance(error, RaftcoordError):
-                    _log.error("verifying a grant failed", exc_info=error)
 
     async def renew(self, lease: Lease) -> None:
         """Try to renew a lease now. `Lease.remaining` shows whether it worked."""
@@ -499,7 +462,6 @@ class LeaseManager:
         for lease in self._renewers:
             self.check_holders(lease)
         await asyncio.gather(*(self.renew(lease) for lease in list(self._renewers)))
-        await asyncio.gather(*self._verifying.values())
 
     def _forget(self, lease: Lease) -> None:
         self._by_ttl[lease.ttl] = [one for one in self._by_ttl[lease.ttl] if one is not lease]
@@ -546,8 +508,7 @@ class LeaseManager:
         self.is_closed = True
         stopped = {lease: task for lease, task in self._renewers.items() if lease not in spared}
         attempts = [task for task, lease in self._attempts.items() if lease not in spared]
-        tasks = (*stopped.values(), *self._opening.values(), *self._verifying.values())
-        for task in (*tasks, *attempts):
+        for task in (*stopped.values(), *self._opening.values(), *attempts):
             task.cancel()
         return list(stopped)
 

@@ -3,9 +3,9 @@
 Addresses get reused, and a lock in another cluster excludes none of the client's rivals. There are
 two checks, because neither is enough:
 
-- A client reads /v1/status before it uses a connection. That works with nodes of every version.
+- A client reads /v1/status before it uses a connection.
 - Each plain HTTP request names the cluster in `HEADER`, because a proxy may choose another node for
-  it. Nodes before 0.5.0 ignore the header.
+  it.
 
 A client that has reached its cluster may follow one that was restored from it. A new client may
 not: it cannot tell a replacement from a copy for tests, next to which the original still runs.

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
-from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Any
 
@@ -12,14 +10,9 @@ import pytest
 
 from cluster.harness.waiting import wait_for
 from raftcoord.client import Client
-from raftcoord.client.rings import cache, subscription
-from raftcoord.client.rings.assignments import AssignmentReader
-from raftcoord.client.rings.cache import RingCache
-from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.client.transport.stream import Response
-from raftcoord.errors import NotFound
+from raftcoord.client.rings import cache
 from raftcoord.server.gateway.watches.publishers import Publishers
-from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
+from tests.client.harness import InspectedCluster
 from tests.client.helpers import agree
 from tests.client.proxy import FaultyProxy
 
@@ -36,18 +29,6 @@ def ring_requests(cluster: InspectedCluster) -> Counter[str]:
             if route is not None and status == 200 and route.path.startswith("/v1/rings/")
         }
     )
-
-
-@pytest.fixture
-def released_node(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
-    """Make nodes reject the watches of rings as unknown routes, until the result is undone."""
-
-    def unknown(*_: object) -> None:
-        raise NotFound("no route matches", path="")
-
-    with monkeypatch.context() as patch:
-        patch.setattr(Publishers, "subscribe", unknown)
-        yield patch
 
 
 @pytest.mark.parametrize("handoff", [True, False], ids=["handoff", "advisory"])
@@ -74,53 +55,6 @@ def test_a_change_costs_requests_only_from_members_that_lose_ranges(
         assert not ring_requests(cluster)["GET /v1/rings/{name}/ranges"]
 
 
-@pytest.mark.parametrize("handoff", [True, False], ids=["handoff", "advisory"])
-def test_a_client_polls_a_released_node_until_it_is_upgraded(
-    cluster: InspectedCluster,
-    released_node: pytest.MonkeyPatch,
-    monkeypatch: pytest.MonkeyPatch,
-    handoff: bool,
-) -> None:
-    monkeypatch.setattr(subscription, "UPGRADE_CHECK_INTERVAL", 0.0)
-    with cluster.client() as client, ExitStack() as stack:
-        ring = client.ring("r")
-        ring.configure(handoff=handoff)
-        members = {name: stack.enter_context(ring.join(name)) for name in "ab"}
-        wait_for(lambda: agree(ring, members), "a and b to agree")
-        released_node.undo()
-        members["c"] = stack.enter_context(ring.join("c"))
-        wait_for(lambda: agree(ring, members), "a, b and c to agree")
-        cluster.until(lambda server: len(server.gateway.watches.publishers) == 4)
-
-
-@pytest.mark.usefixtures("released_node")
-def test_a_polling_member_never_gets_the_ranges_of_its_successor(cluster: InspectedCluster) -> None:
-    class Replacing(ClusterConnection):
-        """Connection on which the member is replaced just before it reads its ranges."""
-
-        async def request(self, method: str, target: str, *body: Any, **options: Any) -> Response:
-            if "/ranges" in target:
-                await super().request("PUT", "/v1/rings/r/members/a", {"session": sessions[1]})
-            return await super().request(method, target, *body, **options)
-
-    async def scenario() -> None:
-        connection = Replacing((f"http://{cluster.address}",), WAIT_TIMEOUT)
-        for _ in range(2):
-            opened = await connection.request("POST", "/v1/sessions", {"ttl": 600})
-            sessions.append(opened.value["id"])
-        await connection.request("PUT", "/v1/rings/r/members/a", {"session": sessions[0]})
-        ring = RingCache(connection, "r")
-        reader = AssignmentReader(connection, ring, "a")
-        await reader.start(1, lambda: None)
-        assert await reader.fetch(sessions[0]) is None
-        await reader.stop()
-        await ring.close()
-        await connection.close()
-
-    sessions: list[int] = []
-    asyncio.run(scenario())
-
-
 def test_a_client_sees_its_own_changes_while_its_watch_is_silent(
     cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -134,40 +68,6 @@ def test_a_client_sees_its_own_changes_while_its_watch_is_silent(
             member.update(zone="z")
             assert ring.members()["m"]["zone"] == "z"
         assert ring.get("a") is None
-
-
-@pytest.mark.usefixtures("released_node")
-def test_a_late_response_does_not_replace_a_newer_ring(
-    cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(cache, "CATCH_UP_TIMEOUT", 0.01)
-
-    class Slow(ClusterConnection):
-        """Connection that holds back the response with version 1 of the ring."""
-
-        async def request(self, method: str, target: str, *body: Any, **options: Any) -> Response:
-            response = await super().request(method, target, *body, **options)
-            if method == "GET" and response.value["version"] == 1:
-                held.set()
-                await late.wait()
-            return response
-
-    async def scenario() -> None:
-        connection = Slow((f"http://{cluster.address}",), WAIT_TIMEOUT)
-        ring = RingCache(connection, "r")
-        await ring.load()
-        await connection.request("PUT", "/v1/rings/r", {})
-        await held.wait()
-        assert await ring.configure({"replicas": 2}) == 2
-        late.set()
-        await connection.request("PUT", "/v1/rings/other", {})  # time for the late response
-        assert ring.snapshot is not None
-        assert ring.snapshot.version == 2
-        await ring.close()
-        await connection.close()
-
-    held, late = asyncio.Event(), asyncio.Event()
-    asyncio.run(scenario())
 
 
 def test_a_reader_takes_a_lower_version_from_a_cluster_founded_again() -> None:

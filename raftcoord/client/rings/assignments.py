@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
@@ -12,8 +11,8 @@ from raftcoord.client.rings.cache import Listener, RingCache, check_hash
 from raftcoord.client.rings.ranges import Range, Ranges, subtract
 from raftcoord.client.rings.subscription import Subscription, Update
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.errors import Malformed, UnknownMember, UnknownRing, VersionForgotten
-from raftcoord.hashring.partitions import PartitionId, partition_ids, point_of
+from raftcoord.errors import UnknownRing
+from raftcoord.hashring.partitions import PartitionId, point_of
 
 
 class Assignment(NamedTuple):
@@ -69,10 +68,9 @@ class AssignmentReader:
         self._connection = connection
         self._cache = cache
         self._member = member
-        self._quoted = quote(member, safe="")
         self._target = f"/v1/rings/{quote(cache.name, safe='')}"
-        target = f"{self._target}/members/{self._quoted}/watch"
-        self._subscription = Subscription(connection, cache.name, target, self._poll, self._apply)
+        target = f"{self._target}/members/{quote(member, safe='')}/watch"
+        self._subscription = Subscription(connection, cache.name, target, self._apply)
         self._on_change: Listener = lambda: None
         self._session: int | None = None
         self._assignment = Assignment(0, False, "md5", (), False, {})
@@ -116,25 +114,15 @@ class AssignmentReader:
         Args:
             version: an earlier version of the ring; None for the current one.
         """
-        query = {} if version is None else {"version": version}
+        query: dict[str, object] = {} if version is None else {"version": version}
+        query["member"] = self._member
+        target = f"{self._target}?{urlencode(query, quote_via=quote)}"
         try:
-            try:
-                ring = await self._get(_query({**query, "member": self._member}))
-            except Malformed:  # nodes of version 0.1 lack the parameter
-                ring = await self._get(_query(query))
+            ring = (await self._connection.request("GET", target)).value
         except UnknownRing:
             return Entry.of(0, None)
-        return self._entry_in(ring)
-
-    def _entry_in(self, ring: dict[str, Any]) -> Entry:
-        return Entry.of(ring["version"], self._member_in(ring))
-
-    def _member_in(self, ring: dict[str, Any]) -> dict[str, Any] | None:
-        return next((each for each in ring["members"] if each["id"] == self._member), None)
-
-    async def _get(self, suffix: str) -> dict[str, Any]:
-        value: dict[str, Any] = (await self._connection.request("GET", self._target + suffix)).value
-        return value
+        member = next((each for each in ring["members"] if each["id"] == self._member), None)
+        return Entry.of(ring["version"], member)
 
     def _apply(self, updates: list[Update]) -> None:
         latest, ranges = updates[-1], self._assignment.ranges
@@ -155,40 +143,6 @@ class AssignmentReader:
             },
         )
         self._on_change()
-
-    async def _poll(self) -> Update:
-        """Read the member's session and ranges, both from the same version."""
-        while True:
-            try:
-                pages = await self._range_pages()
-                if len({page["version"] for page in pages}) == 1:
-                    with suppress(VersionForgotten):
-                        ring = await self._get(f"?version={pages[0]['version']}")
-                        break
-            except (UnknownRing, UnknownMember):
-                pages, ring = [], {"version": 0, "handoff": False, "hash": "md5", "members": []}
-                break
-        ranges = [each for page in pages for each in page["ranges"]]
-        return {
-            **ring,
-            "whole": True,
-            "session": self._entry_in(ring).session,
-            "awaited": ring["handoff"],
-            "gained": [each for each in ranges if each.get("settled", True)],
-            "partitions": (self._member_in(ring) or {}).get("partitions", ()),
-            "partition_count": len(partition_ids(ring.get("partitions", 0))),
-        }
-
-    async def _range_pages(self) -> list[dict[str, Any]]:
-        query = f"/ranges?member={self._quoted}&limit=1000"
-        pages = [await self._get(query)]
-        while pages[-1]["next"] is not None:
-            pages.append(await self._get(f"{query}&after={pages[-1]['next']}"))
-        return pages
-
-
-def _query(parameters: Mapping[str, object]) -> str:
-    return f"?{urlencode(parameters, quote_via=quote)}" if parameters else ""
 
 
 def _parsed(ranges: Iterable[dict[str, Any]]) -> list[Range]:

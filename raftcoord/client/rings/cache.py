@@ -147,9 +147,7 @@ class RingCache:
         self._listeners: dict[Listener, None] = {}
         self._lock = threading.Lock()
         self._target = f"/v1/rings/{quote(name, safe='')}"
-        self._subscription = Subscription(
-            connection, name, f"{self._target}/watch", self.poll, self._apply
-        )
+        self._subscription = Subscription(connection, name, f"{self._target}/watch", self._apply)
         self._is_wanted = False
         self._updated = asyncio.Event()
 
@@ -190,13 +188,12 @@ class RingCache:
     def _includes(self, version: int) -> bool:
         return self.snapshot is not None and self.snapshot.version >= version
 
-    async def poll(self) -> Update:
+    async def poll(self) -> dict[str, Any]:
         """Read the ring from the cluster. One that does not exist has version 0."""
         try:
-            value = (await self._connection.request("GET", self._target)).value
+            return dict((await self._connection.request("GET", self._target)).value)
         except UnknownRing:
-            value = _EMPTY_RING
-        return {**value, "whole": True, "left": []}
+            return dict(_EMPTY_RING)
 
     def _apply(self, updates: list[Update]) -> None:
         former, latest = self.snapshot, updates[-1]

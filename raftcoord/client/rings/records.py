@@ -1,8 +1,8 @@
 """Writes to a member's record that never affect a successor under the same name.
 
-The session tells the two apart. In a cluster that lacks the needed condition, the client reads the
-record and makes its write conditional on the ring's version. That is as safe, but conflicts with
-every other change of the ring.
+The session tells the two apart, so a write is conditional on the member's session. A member that
+joins again has a new session. Its write requires that the name is absent, or else that the ring
+still has the version in which the member saw its own former session.
 
 A write replaces all fields, and an operator may have changed some, for example to drain the member.
 So each write starts from the fields that the cluster last listed for the member.
@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any
 from urllib.parse import quote
 
 from raftcoord.client.rings.assignments import AssignmentReader, Entry
@@ -29,10 +29,6 @@ from raftcoord.errors import (
     VersionForgotten,
 )
 
-IF_ABSENT_LEVEL: Final = 2
-"""Feature level of `If-None-Match: *`. A node of level 1 would ignore the header."""
-IF_SESSION_LEVEL: Final = 4
-"""Feature level of `?if_session`."""
 Body = Mapping[str, Any]
 
 
@@ -75,17 +71,14 @@ class MemberRecord:
 
     async def reclaim(self, session: int, own_sessions: Collection[int]) -> int | None:
         """Join the ring. Return None instead if the name is in use with another session."""
-        knows_if_absent = await self._level() >= IF_ABSENT_LEVEL
         self.adopt_cached()
 
         async def write(entry: Entry) -> int:
             if entry.exists:
                 self._latest = entry
-            else:
-                await self._adopt_from_history(entry.version)
-                if knows_if_absent:
-                    return await self._put(session, {}, if_absent=True)
-            return await self._put(session, {}, version=entry.version or None)
+                return await self._put(session, {}, version=entry.version)
+            await self._adopt_from_history(entry.version)
+            return await self._put(session, {}, if_absent=True)
 
         return await self._write_if(
             lambda entry: not entry.exists or entry.session in own_sessions, write
@@ -117,13 +110,10 @@ class MemberRecord:
 
     async def update(self, session: int, changes: Body) -> int | None:
         """Change fields; None removes one. Return None unless the member has this session."""
-        has_if_session = await self._level() >= IF_SESSION_LEVEL
 
         async def write(entry: Entry) -> int:
             self._adopt(entry)
-            if has_if_session:
-                return await self._put(session, changes, f"?if_session={session}")
-            return await self._put(session, changes, version=entry.version)
+            return await self._put(session, changes, f"?if_session={session}")
 
         try:
             return await self._write_if(lambda entry: entry.session == session, write)
@@ -132,14 +122,8 @@ class MemberRecord:
 
     async def remove(self, session: int) -> None:
         """Remove the member if it has this session."""
-        if await self._level() >= IF_SESSION_LEVEL:
-            with suppress(UnknownMember, UnknownRing):
-                await self._send("DELETE", None, f"?if_session={session}")
-        else:
-            await self._write_if(
-                lambda entry: entry.session == session,
-                lambda entry: self._send("DELETE", None, version=entry.version),
-            )
+        with suppress(UnknownMember, UnknownRing):
+            await self._send("DELETE", None, f"?if_session={session}")
 
     async def acknowledge(self, session: int, version: int) -> None:
         """Confirm that the member has stopped serving the keys that it lost up to a version."""
@@ -169,6 +153,3 @@ class MemberRecord:
     async def _send(self, method: str, body: Body | None, suffix: str = "", **options: Any) -> int:
         response = await self._connection.request(method, self._path + suffix, body, **options)
         return int(response.value["version"])
-
-    async def _level(self) -> int:
-        return int((await self._connection.request("GET", "/v1/status")).value["level"])

@@ -1,8 +1,5 @@
 """Subscription to a ring or to one member's ranges: the whole state first, then its changes.
 
-Nodes of version 0.1 lack these routes. With such a node, the subscription watches the change feed
-and reads the whole state after each event.
-
 The state never goes back within one cluster, because each connection starts from a linearizable
 read. A member relies on this: it must not regain ranges whose loss it has acknowledged.
 
@@ -13,21 +10,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Callable
 from copy import copy
 from typing import Any, Final
 
 from raftcoord.client.errors import Misused
-from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.client.watches import RESYNC, EventSource, WatchStream
-from raftcoord.errors import NotFound, RaftcoordError, RevisionForgotten
+from raftcoord.client.watches import EventSource
+from raftcoord.errors import RaftcoordError
 
 RETRY_DELAY: Final = 1.0
 """Seconds before a failed subscription is retried."""
-UPGRADE_CHECK_INTERVAL: Final = 60.0
-"""Seconds after which the next change makes a polling subscription ask for updates again."""
 _log = logging.getLogger("raftcoord.client")
 
 Update = dict[str, Any]
@@ -45,7 +38,6 @@ class Subscription:
     Args:
         ring: name of the ring.
         target: path of the route that sends the updates.
-        poll: reads the whole state from a node that lacks this route.
         apply: receives the updates that arrived together. It may raise RaftcoordError.
     """
 
@@ -54,15 +46,13 @@ class Subscription:
         connection: ClusterConnection,
         ring: str,
         target: str,
-        poll: Callable[[], Awaitable[Update]],
         apply: Callable[[list[Update]], None],
     ) -> None:
         self._connection = connection
         self._ring = ring
         self._target = target
-        self._poll = poll
         self._apply = apply
-        self._source: EventSource[Any] | None = None
+        self._source: _Updates | None = None
         self._task: asyncio.Task[None] | None = None
         self._waiters: list[asyncio.Future[None]] = []
         self._has_state = False
@@ -100,11 +90,7 @@ class Subscription:
     async def _run(self) -> None:
         while True:
             try:
-                with suppress(NotFound):
-                    await self._receive()
-                with suppress(RevisionForgotten):
-                    async with self._connection.deadlines.exempt():
-                        await self._follow_feed()
+                await self._receive()
             except RaftcoordError as error:
                 self._wake(error)
                 if not self._has_state or error.fields.get("reason") == "closed":
@@ -114,25 +100,13 @@ class Subscription:
                 await asyncio.sleep(RETRY_DELAY)
 
     async def _receive(self) -> None:
-        """Apply the updates that a node sends. Raises NotFound if it lacks the route."""
+        """Apply the updates that the nodes send."""
         async with _Updates(self._connection, self._target) as updates:
             while (update := await updates.next()) is not None:
-                self._deliver(updates, [update, *updates.take()])
-
-    async def _follow_feed(self) -> None:
-        """Poll after each event of the ring, until the nodes may have been upgraded."""
-        path, until = f"rings/{self._ring}", now() + UPGRADE_CHECK_INTERVAL
-        async with WatchStream(self._connection, path, None) as feed:
-            await feed.ready()
-            self._deliver(feed, [await self._poll()])
-            while (change := await feed.next()) is not None and now() < until:
-                if any(each.kind == RESYNC or each.path == path for each in (change, *feed.take())):
-                    self._deliver(feed, [await self._poll()])
-
-    def _deliver(self, source: EventSource[Any], updates: list[Update]) -> None:
-        self._apply(updates)
-        self._source, self._has_state = source, True
-        self._wake(None)
+                self._apply([update, *updates.take()])
+                self._source = updates
+                self._has_state = True
+                self._wake(None)
 
     def _wake(self, error: RaftcoordError | None) -> None:
         waiters, self._waiters = self._waiters, []

@@ -14,8 +14,7 @@ This depends on four rules:
 - A standby may be stale, as after a NAT's timeout, and a write that was sent there would have an
   unknown outcome. So it must first respond to a ping. That is an attempt like any other (see
   `handshakes`): the client tries a new connection beside it when it is overdue.
-- A standby gives way at a node's limits (see `server.flow.standbys`). Nodes before 0.6 would count
-  it as a regular connection. Their status has no `standbys`, and the client keeps none there.
+- A standby gives way at a node's limits (see `server.flow.standbys`).
 - An address says nothing about the node behind it, so nodes are compared by the id in their status.
 - A client may have been given only the address of the node at which it waits for its move. If that
   node stops, the client needs the other members' addresses, and any of them may lead by then.
@@ -100,7 +99,8 @@ class Standby:
             self._idle = None
         if self._search_at is None:  # other clients may have lost theirs at the same time
             self._search_at = now() + jitter.uniform(*SPREAD)
-        is_possible = isinstance(main, Stream) and "standbys" in status and status["peers"]
+        # The placeholder for a rate-limited status has no peers.
+        is_possible = isinstance(main, Stream) and status.get("peers")
         is_searching = self._search is not None and not self._search.done()
         if is_possible and not is_searching and now() >= self._search_at:
             self._search = self._spawn(self._find(main, status))

@@ -1,7 +1,7 @@
 """The Raft term that renewals report, which saves the status requests of an idle client.
 
 A term has one leader (Raft §5.2). While renewals succeed in the term in which a node led, it still
-leads. Without them, or with nodes before 0.5, the client asks for the status.
+leads. Without them, the client asks for the status.
 """
 
 import asyncio

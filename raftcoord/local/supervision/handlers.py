@@ -68,9 +68,8 @@ class ControlHandlers:
             )
         if self.supervisor.stop_requested.is_set():
             raise ClusterError("the cluster is stopping")
-        # The commands of 0.1.0 send no "command".
-        template = order.get("command") or self.supervisor.folder.places.command(HINT_WORDS)
-        await self._on_node[what](self.supervisor.member(int(order["node"])), Caller(say, template))
+        caller = Caller(say, order["command"])
+        await self._on_node[what](self.supervisor.member(int(order["node"])), caller)
         return None
 
     async def down(self) -> None:

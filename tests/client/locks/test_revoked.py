@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftcoord.client import LockLost
-from tests.client.harness import Driver, InspectedCluster
+from tests.client.harness import Driver
 from tests.client.virtual import virtual_world
 
 TTL = 2.0
@@ -24,13 +24,7 @@ WAYS: dict[str, tuple[Any, str]] = {
 }
 
 
-@pytest.fixture(params=[1, 2], ids="level {}".format)
-def level(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(InspectedCluster, "_level", request.param)
-
-
 @pytest.mark.parametrize("way", WAYS)
-@pytest.mark.usefixtures("level")
 def test_the_holder_learns_that_its_grant_was_revoked(driver: Driver, way: str) -> None:
     async def scenario(driver: Driver) -> None:
         take, path = WAYS[way]

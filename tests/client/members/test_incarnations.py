@@ -11,7 +11,6 @@ from raftcoord.client import Ring
 from raftcoord.client.rings.records import MemberRecord
 from raftcoord.errors import UnknownMember
 from tests.client.harness import Driver
-from tests.client.members.helpers import level  # noqa: F401
 from tests.client.members.scenes import (
     SlowCallback,
     listed,
@@ -43,7 +42,6 @@ def test_a_replaced_member_revokes_then_hands_over(
     driver.run(scenario)
 
 
-@pytest.mark.usefixtures("level")
 @pytest.mark.parametrize("fails", [False, True], ids=["flushes", "fails"])
 def test_a_member_that_has_not_noticed_its_successor_leaves_it_alone(
     driver: Driver, elsewhere: Ring, monkeypatch: pytest.MonkeyPatch, fails: bool
@@ -70,7 +68,6 @@ def test_a_member_that_has_not_noticed_its_successor_leaves_it_alone(
     driver.run(scenario)
 
 
-@pytest.mark.usefixtures("level")
 @pytest.mark.parametrize("write", ["update", "rejoin"])
 def test_a_successor_that_joins_just_before_a_write_is_kept(
     driver: Driver, elsewhere: Ring, monkeypatch: pytest.MonkeyPatch, write: str
@@ -100,21 +97,22 @@ def test_a_successor_that_joins_just_before_a_write_is_kept(
 def test_an_update_that_races_with_the_end_reports_the_end(
     driver: Driver, elsewhere: Ring, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def replaced_meanwhile(_: MemberRecord) -> int:
+    update = MemberRecord.update
+
+    async def replaced_meanwhile(record: MemberRecord, *args: Any) -> int | None:
         new = elsewhere.join("old")
         await asyncio.to_thread(driver.cluster.until, lambda _: serves_all(new))
-        return 4
+        return await update(record, *args)
 
     async def scenario(driver: Driver) -> None:
         old = await sole_owner(driver)
-        monkeypatch.setattr(MemberRecord, "_level", replaced_meanwhile)
+        monkeypatch.setattr(MemberRecord, "update", replaced_meanwhile)
         with pytest.raises(UnknownMember, match="replaced"):
             await driver.call(old.update(weight=2))
 
     driver.run(scenario)
 
 
-@pytest.mark.usefixtures("level")
 def test_a_member_rejoins_with_its_latest_fields(driver: Driver) -> None:
     async def scenario(driver: Driver) -> None:
         old = await sole_owner(driver)

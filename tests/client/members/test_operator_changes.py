@@ -4,7 +4,6 @@ import pytest
 
 from raftcoord.client import Misused
 from raftcoord.client.rings.records import MemberRecord
-from tests.client.members.helpers import level  # noqa: F401
 from tests.client.members.scenes import SlowCallback, listed, serves_none, sole_owner
 from tests.client.transport.helpers import found_cluster
 
@@ -33,7 +32,6 @@ def miss_changes(monkeypatch):
     monkeypatch.setattr(MemberRecord, "adopt_cached", lambda record: None, raising=False)
 
 
-@pytest.mark.usefixtures("level")
 @pytest.mark.parametrize("other_changes", [0, 1, 9])
 def test_member_recovers_the_changes_that_it_missed_before_its_session_ended(
     driver, elsewhere, monkeypatch, other_changes
@@ -57,7 +55,6 @@ def test_member_recovers_the_changes_that_it_missed_before_its_session_ended(
     driver.run(scenario)
 
 
-@pytest.mark.usefixtures("level")
 def test_member_keeps_changes_if_the_cluster_kept_the_session_that_it_gave_up(driver, monkeypatch):
     async def scenario(driver):
         member = await sole_owner(driver, zone="z")
@@ -81,7 +78,6 @@ def test_member_keeps_changes_across_a_restore_that_drops_the_history(driver):
     driver.run(scenario)
 
 
-@pytest.mark.usefixtures("level")
 def test_update_changes_only_the_given_fields(driver, monkeypatch):
     async def scenario(driver):
         member = await sole_owner(driver, zone="z")

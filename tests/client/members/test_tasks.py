@@ -17,14 +17,13 @@ import pytest
 
 from raftcoord.client import GuardFailed, Malformed, Misused, Partition, Ring
 from raftcoord.client.aio import partitions as async_partitions
-from raftcoord.client.rings import membership, subscription, tasks
+from raftcoord.client.rings import membership, tasks
 from raftcoord.client.rings.ranges import Range
 from raftcoord.client.rings.serving import ServedRanges, View
 from raftcoord.client.runtime import threads
 from raftcoord.client.runtime.failure_log import FailureLog
 from raftcoord.client.sync import rings as sync_rings
 from raftcoord.contrib import sql
-from raftcoord.errors import NotFound
 from tests.client.harness import WAIT_TIMEOUT, AsyncDriver, Driver, InspectedCluster
 from tests.client.members.scenes import KEYS, SlowCallback, listed, stays_true
 from tests.client.members.workers import Worker
@@ -50,13 +49,9 @@ def quick_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("partitions", [4, NAMES], ids=["numbered", "named"])
-@pytest.mark.parametrize("polls", [False, True], ids=["watching", "polling"])
 def test_next_task_begins_after_the_former_has_ended(
-    driver: Driver, elsewhere: Ring, monkeypatch: pytest.MonkeyPatch, partitions: Any, polls: bool
+    driver: Driver, elsewhere: Ring, partitions: Any
 ) -> None:
-    async def no_route(_: object) -> None:
-        raise NotFound("no such route")
-
     async def scenario(driver: Driver) -> None:
         _, old = await sole_worker(driver, partitions)
         tokens, new = dict(old.running), Worker()
@@ -71,8 +66,6 @@ def test_next_task_begins_after_the_former_has_ended(
         assert set(old.calls.values()) == {1}
         assert all(token > tokens[each] for each, token in new.running.items())
 
-    if polls:
-        monkeypatch.setattr(subscription.Subscription, "_receive", no_route)
     driver.run(scenario)
 
 

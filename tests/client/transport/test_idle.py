@@ -8,7 +8,7 @@ from aiohttp import ClientWebSocketResponse, WSMsgType
 
 from chaos.simulation.cluster.members import HTTP_PORT
 from raftcoord.client.transport.stream import HEARTBEAT, Stream
-from raftcoord.client.transport.terms import LEADER_CHECK_INTERVAL, ReportedTerm
+from raftcoord.client.transport.terms import LEADER_CHECK_INTERVAL
 from raftcoord.server.flow.pacing import Pacer
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
@@ -68,14 +68,6 @@ def test_holder_with_a_long_ttl_keeps_its_pings_and_polls(scene, sent):
     assert sent["status"] >= 2 * 60 // (1.2 * LEADER_CHECK_INTERVAL)
     assert sent["ping"] >= 10
     assert sent["keepalive"] == 0
-
-
-def test_holder_polls_nodes_whose_renewals_report_no_term(scene, sent, monkeypatch):
-    monkeypatch.setattr(ReportedTerm, "report", lambda *_: None)
-    idle_holder(scene)
-    sent.clear()
-    scene.run(60)
-    assert sent["status"] >= 2 * 60 // (1.2 * LEADER_CHECK_INTERVAL)
 
 
 @pytest.mark.parametrize("idle_for", [11, 12, 13, 14])

@@ -271,23 +271,15 @@ def test_standby_behind_a_load_balancer_leads_to_another_node(scene, monkeypatch
     assert grant.remaining() > 0
 
 
-@pytest.mark.parametrize("is_leader_old", [True, False])
-def test_client_keeps_no_standby_at_a_node_that_knows_none(
-    scene, opened, monkeypatch, is_leader_old
-):
-    def old_view(context, node):
-        found = view(context, node)
-        if is_leader_old or node.role != "leader":
-            del found["standbys"]
-        return found
-
+def test_client_keeps_no_standby_that_its_node_does_not_count(scene, opened, monkeypatch):
+    """The node takes it for a regular connection if a proxy removes its header."""
     view = status._view
-    monkeypatch.setattr(status, "_view", old_view)
+    monkeypatch.setattr(status, "_view", lambda *args: view(*args) | {"standbys": 0})
     hold(scene)
     opened.clear()
     scene.run(HEARTBEAT + 1)
+    assert opened
     assert not standbys(scene)
-    assert bool(opened) != is_leader_old
 
 
 def test_client_keeps_no_standby_at_another_cluster(scene, monkeypatch):
