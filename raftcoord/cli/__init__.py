@@ -1,7 +1,13 @@
 """The `raftcoord` command line: thin wrappers around the client and the server.
 
-`COMMANDS` names the module of each command, which is imported only when the command runs. `shared`
-has the common options, output and error handling.
+`COMMANDS` names the module of each command, which is imported only when the command runs. A small
+command is one file. A larger command, or a family of commands, is a package.
+
+Three packages have no entry in `COMMANDS`:
+
+- `shared`: the common options, output and error handling.
+- `databases`: `tx recover` and `tx backlog`, and the database connections of `worker`.
+- `lock_run`: the supervision of the child process of `lock run`.
 """
 
 import gc
@@ -22,7 +28,7 @@ COMMANDS = {
     "certs": ("security.certs", "Create certificates for development."),
     "cluster": ("cluster.members", "Show, check and remove members, or transfer leadership."),
     "deploy": ("deploy", "Write the files with which each host installs a secure node."),
-    "election": ("views", "Inspect elections, or depose a leader."),
+    "election": ("elections", "Inspect elections, or depose a leader."),
     "key": ("keys.command", "Read, write, list and watch keys."),
     "local": ("local", "Run a cluster of three nodes on this machine."),
     "lock": ("locks", "Inspect and release locks, or run a command under one."),
@@ -30,14 +36,14 @@ COMMANDS = {
         "backups.recovery",
         "Continue with one intact member after the majority is lost or damaged.",
     ),
-    "ring": ("views", "Inspect and delete hash rings, and look up keys."),
+    "ring": ("rings.command", "Inspect and delete hash rings, and look up keys."),
     "schedule": ("schedules", "Show the jobs of Celery beat and APScheduler."),
     "serve": ("node", "Run a node until SIGTERM or Ctrl-C."),
-    "session": ("views", "Inspect and end sessions."),
+    "session": ("sessions", "Inspect and end sessions."),
     "snapshot": ("backups.snapshots", "Save a backup, or create a new cluster from one."),
     "status": ("cluster.status", "Show each node's role, leader, revision and problems."),
     "tx": ("transactions.command", "Inspect and resolve transactions, including sagas."),
-    "watch": ("views", "Stream the changes under a path: raftcoord watch locks/orders"),
+    "watch": ("watch", "Stream the changes under a path: raftcoord watch locks/orders"),
     "worker": (
         "worker",
         "Run the steps of sagas and the rounds of pollers until SIGTERM or Ctrl-C.",

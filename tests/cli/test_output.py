@@ -14,10 +14,11 @@ import pytest
 from click.testing import CliRunner
 
 from cluster.harness.waiting import wait_for
-from raftcoord.cli import main, views
+from raftcoord.cli import main
 from raftcoord.cli.cluster import members
 from raftcoord.cli.cluster.asking import ask_members
 from raftcoord.cli.cluster.reports import distinct_records
+from raftcoord.cli.rings import command as rings
 from raftcoord.client import Change, Client
 from raftcoord.commands import AcquireLock
 from raftcoord.local.data.layout import free_port
@@ -51,14 +52,14 @@ def test_ring_plan_shows_all_pages_of_one_version(cli: Cli, monkeypatch) -> None
     before = put(cli, *(f"/v1/rings/r/members/old{number}" for number in range(3)))
     put(cli, *(f"/v1/rings/r/members/new{number}" for number in range(3)))
     assert len(cli.run("ring", "plan", "r", str(before)).splitlines()) > 1_001
-    get = views.get
+    get = rings.get
 
     def get_and_change(client: object, target: str) -> object:
         found = get(client, target)
         put(cli, "/v1/rings/r/members/late")
         return found
 
-    monkeypatch.setattr(views, "get", get_and_change)
+    monkeypatch.setattr(rings, "get", get_and_change)
     plan = cli.json("ring", "plan", "r", str(before))
     assert sum(one["share"] for one in plan["ranges"]) == pytest.approx(plan["share"])
     assert (plan["next"], "late" in str(plan)) == (None, False)

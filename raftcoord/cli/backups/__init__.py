@@ -1,5 +1,6 @@
-"""Safeguards of `raftcoord snapshot` and `raftcoord recover`.
+"""`raftcoord snapshot` and `raftcoord recover`, and their safeguards.
 
+- `snapshots`, `recovery`: the commands.
 - `files`: pipes, links and `-` in place of a backup's file.
 - `sources`: which cluster a backup comes from.
 - `pruning`: which old backups a save deletes.

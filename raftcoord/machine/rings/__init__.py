@@ -26,7 +26,7 @@ To add a field of a member:
    what they have read. `_read_ring` in `server.routes.rings` and the watch in
    `server.routes.ring_watches` read `Member` rows directly, and need the new row too.
 5. Add it to `MemberFields` in `client.options`, from which both clients take it.
-6. To display it, change `cli.views` and the console's `pages/rings.js`.
+6. To display it, change `cli.rings` and the console's `pages/rings.js`.
 7. Test it in `tests/machine/stories/`, also in an earlier version of the ring. Document it in
    docs/reference/rings.md.
 """
