@@ -8,7 +8,6 @@ from raftcoord.cli.shared.common import AS_JSON, getter, pages, show, warn, with
 from raftcoord.cli.shared.durations import short_duration
 from raftcoord.cli.shared.prefixes import readable_prefixes
 from raftcoord.client import Client
-from raftcoord.errors import NotFound, StateError
 from raftcoord.shared.saga_hooks import is_hook
 
 _Record = dict[str, Any]
@@ -25,8 +24,8 @@ def workers(client: Client, as_json: bool) -> None:
     A `silent` worker has stopped renewing its sessions: it is dead, frozen or cut off. It leaves
     the list when they expire. The second table has each worker's 20 longest-running steps.
 
-    A process without a version is not a current `raftcoord worker`, but an older one or a program
-    that calls `work` or `run`. It is listed only while it executes a run or has a poller.
+    A process without a version is not a `raftcoord worker`, but a program that calls `work` or
+    `run`. It is listed only while it executes a run or has a poller.
     """
     own = None
     if "" not in readable_prefixes(client, "sessions"):
@@ -37,13 +36,7 @@ def workers(client: Client, as_json: bool) -> None:
             f"you may not read all {' or '.join(lacking)}, so this list can lack runs, the status"
             " of pollers, and workers without a version"
         )
-    try:
-        found = pages(client, "workers", own=own)
-    except NotFound:
-        raise StateError(
-            "a node of 0.7.0 or older cannot list workers: upgrade all nodes, or open the console"
-            " of a newer one"
-        ) from None
+    found = pages(client, "workers", own=own)
     found.sort(key=lambda worker: (worker["host"] or "", worker["pid"] or 0))
     show(found, as_json, _WORKER_COLUMNS)
     runs = [{**run, "worker": worker} for worker in found for run in worker["runs"]]

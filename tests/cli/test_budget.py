@@ -70,12 +70,6 @@ def test_missing_budget_is_shown_and_is_no_failure(cli: Cli) -> None:
         assert "! the cluster has no memory budget" in cli.run(*words)
 
 
-def test_below_level_4_limits_are_fixed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(InspectedCluster, "_level", 3)
-    with InspectedCluster() as here:
-        assert "Fixed limits apply" in Cli(here).run("budget")
-
-
 def test_python_client_does_not_retry_when_the_budget_is_full(cli: Cli) -> None:
     cli.here.do(overfill)
     with Client(cli.here.address) as client:

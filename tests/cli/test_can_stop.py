@@ -26,8 +26,11 @@ class Members:
 
     def _view(self, name: str) -> dict[str, Any]:
         member = {"connected": True, "voter": True, "match": 10 if name == "n1" else None}
+        member |= {"sync_seconds": None, "knows_level": 9}
         return {
             "cluster": "t",
+            "origin": 1,
+            "knows_level": 9,
             "node": name,
             "leader": "n1",
             "term": 2,
@@ -38,8 +41,8 @@ class Members:
             "full": False,
             "damaged": False,
             "sync_seconds": 0.001,
-            "problems": [],
-            "warnings": [],
+            "problem_records": [],
+            "warning_records": [],
             "tolerated_failures": len(self.names) // 2,
             "peers": {one: member | {"http": f"{one}:80"} for one in self.names if one != name},
             "members": [member | {"id": one, "http": f"{one}:80"} for one in self.names],
@@ -56,6 +59,10 @@ class Members:
 
     def stoppable(self) -> list[str]:
         return [name for name in self.names if self.run("can-stop", name).exit_code == 0]
+
+
+def records(text: str) -> list[dict[str, Any]]:
+    return [{"code": text, "subject": {}, "figures": {}, "text": text}]
 
 
 @pytest.fixture
@@ -119,13 +126,6 @@ def test_if_all_disks_are_slow_a_stop_needs_long_leases(members: Members) -> Non
         members[name]["sync_seconds"] = 3
     assert members.stoppable() == []
     assert members.run("can-stop", "n1", "--ttl", str(supported_ttl(3.1))).exit_code == 0
-
-
-def test_an_older_node_counts_and_is_named_as_unmeasured(members: Members) -> None:
-    del members["n3"]["sync_seconds"]
-    assert members.stoppable() == members.names
-    assert "0.4.0: n3" in members.run("can-stop", "n1").output
-    assert "0.4.0" not in members.run("can-stop", "n3").output
 
 
 def test_show_lists_sync_times(members: Members) -> None:
@@ -192,7 +192,11 @@ def test_a_check_without_an_answer_has_another_exit_status(members: Members) -> 
 @pytest.mark.parametrize("at", ["n1:80", "n2:80", "balancer:80"])
 def test_show_reports_what_only_one_member_knows(members: Members, at: str) -> None:
     members["balancer"] = members["n2"]
-    members["n3"].update(problems=["n3 is sick"], warnings=["n3 is small"], tolerated_failures=0)
+    members["n3"].update(
+        problem_records=records("n3 is sick"),
+        warning_records=records("n3 is small"),
+        tolerated_failures=0,
+    )
     done = members.run("show", at=at)
     assert done.exit_code == 1
     assert done.stdout.endswith("without stopping writes: 0\n! n3 is sick\n! n3 is small\n")
@@ -241,13 +245,6 @@ def test_a_member_is_not_compared_only_with_itself(members: Members) -> None:
     assert (done.exit_code, "! n3 is behind" in done.output) == (1, True)
 
 
-def test_a_node_that_cannot_report_damage_counts_and_is_named(members: Members) -> None:
-    del members["n3"]["damaged"]
-    assert members.stoppable() == members.names
-    assert "damage unknown before version 0.6.0: n3" in members.run("can-stop", "n1").output
-    assert "0.6.0" not in members.run("can-stop", "n3").output
-
-
 def test_a_connected_member_that_cannot_be_asked_is_not_called_lost(members: Members) -> None:
     members["n3"] = Unavailable("timed out")
     for stopping in (["n2"], []):
@@ -273,27 +270,25 @@ def test_a_former_clusters_host_at_a_members_address_leaves_no_doubt(members: Me
     assert members.run("can-stop", "n3", at="n1:80,n2:80,n3:80").exit_code == 0
 
 
-def add_namesake(members: Members, *, has_origins: bool) -> None:
+def add_namesake(members: Members) -> None:
     """Add a cluster of the same name and ids, far ahead, at addresses that sort first."""
     for name in members.names:
         view = members[name]
         members[f"a-{name}"] = view | {
             "revision": 10**12,
-            "warnings": ["the namesake has replaced a file"],
+            "origin": 2,
+            "warning_records": records("the namesake has replaced a file"),
             "peers": {one: it | {"http": f"a-{one}:80"} for one, it in view["peers"].items()},
             "members": [it | {"http": f"a-{it['http']}"} for it in view["members"]],
         }
-        if has_origins:
-            members[name]["origin"], members[f"a-{name}"]["origin"] = 1, 2
 
 
-@pytest.mark.parametrize("has_origins", [True, False], ids=["current", "older"])
 @pytest.mark.parametrize("name", ["", "t"], ids=["unnamed", "named"])
 def test_a_host_of_a_cluster_of_the_same_name_counts_for_no_member(
-    members: Members, monkeypatch: pytest.MonkeyPatch, has_origins: bool, name: str
+    members: Members, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     monkeypatch.setenv("RAFTCOORD_CLUSTER_NAME", name)
-    add_namesake(members, has_origins=has_origins)
+    add_namesake(members)
     at = "a-n2:80,n1:80,n2:80,n3:80"
     done = members.run("can-stop", "n3", at=at)
     assert (done.exit_code, "cannot tell which cluster named t" in done.output) == (1, True)
@@ -311,7 +306,7 @@ def test_a_namesake_at_a_members_address_is_not_that_member(members: Members) ->
 
 
 def test_show_reports_a_namesake_that_rejects_the_credential(members: Members) -> None:
-    add_namesake(members, has_origins=True)
+    add_namesake(members)
     status = members["a-n2"]
 
     def reject_once() -> Any:
@@ -324,7 +319,7 @@ def test_show_reports_a_namesake_that_rejects_the_credential(members: Members) -
 
 
 def test_no_member_is_behind_a_namesake_of_the_previous_round(members: Members) -> None:
-    add_namesake(members, has_origins=True)
+    add_namesake(members)
     views = iter([members["a-n1"] | {"ready": False}])
     members["balancer"] = lambda: next(views, members["n1"])
     done = members.run("can-stop", "n3", at="balancer:80")
@@ -332,14 +327,14 @@ def test_no_member_is_behind_a_namesake_of_the_previous_round(members: Members) 
 
 
 @pytest.mark.parametrize("size", [2, 3])
-@pytest.mark.parametrize("origins", [(), ("n1",), ("n1", "n2", "n3")], ids=["old", "mixed", "new"])
+@pytest.mark.parametrize("origins", [("n1",), ("n1", "n2", "n3")], ids=["one", "all"])
 def test_members_behind_forwarded_ports_count(
     monkeypatch: pytest.MonkeyPatch, size: int, origins: tuple[str, ...]
 ) -> None:
     members = Members(monkeypatch, size)
     for name in members.names:
         view = members.responses.pop(f"http://{name}:80")
-        members[f"forward-{name}"] = view | ({"origin": 1} if name in origins else {})
+        members[f"forward-{name}"] = view | {"origin": 1 if name in origins else None}
     at = ",".join(f"forward-{name}:80" for name in members.names)
     assert "!" not in members.run("can-stop", at=at).output
     assert members.run("show", at=at).exit_code == 0
@@ -361,7 +356,7 @@ def test_show_waits_until_a_node_responds_and_all_expected_members_vote(
     learner = {**healthy["members"][2], "voter": False}
     rounds = [
         Unavailable("starting"),
-        healthy | {"problems": ["n2 is not connected"]},
+        healthy | {"problem_records": records("n2 is not connected")},
         healthy | {"members": healthy["members"][:2]},
         healthy | {"members": [*healthy["members"][:2], learner]},
         healthy,
@@ -385,10 +380,3 @@ def test_show_reports_what_it_has_waited_for_in_vain(members: Members) -> None:
     assert members.run("show", "--wait", "0").exit_code == 69
     members["n1"] = Unauthenticated("no credential")
     assert members.run("show", "--wait", "1h").exit_code == 77
-
-
-def test_show_takes_versions_from_any_member_or_from_the_level(members: Members) -> None:
-    members["n1"]["members"][0]["knows_level"] = 8
-    members["n2"]["members"][1]["version"] = "0.9.1"
-    rows = members.run("show").output.splitlines()[:4]
-    assert [row.split()[-1] for row in rows] == ["version", "0.7.0", "0.9.1", "-"]

@@ -28,13 +28,18 @@ def imported_by(*words: str) -> set[str]:
 
 def test_help_imports_no_command() -> None:
     found = {name for name in imported_by("--help") if name.startswith(("raftcoord.", "rich"))}
-    assert found == {"raftcoord.cli", "raftcoord.errors", "raftcoord.shared.system"}
+    assert found == {
+        "raftcoord.cli",
+        "raftcoord.errors",
+        "raftcoord.shared",
+        "raftcoord.shared.system",
+    }
 
 
 def test_serve_imports_neither_the_client_nor_other_commands() -> None:
     packages = ("raftcoord.cli.", "raftcoord.client", "rich")
     found = {name for name in imported_by("serve", "--help") if name.startswith(packages)}
-    assert found == {"raftcoord.cli.node", "raftcoord.cli.shared.posix"}
+    assert found == {"raftcoord.cli.node", "raftcoord.cli.shared", "raftcoord.cli.shared.posix"}
 
 
 def test_the_local_cluster_loads_no_code_of_the_nodes() -> None:

@@ -15,8 +15,6 @@ import pytest
 from raftcoord.cli.keys.values import MAX_INPUT, print_value
 from raftcoord.client.sync.keys import KeyWatch
 from raftcoord.client.sync.watches import Watch
-from raftcoord.server.handling.queries import parser_of
-from raftcoord.server.routes.keys import reads
 from raftcoord.testing import MemoryCluster
 from tests.cli.helpers import Shell
 from tests.project.runner import ROOT
@@ -126,9 +124,7 @@ def test_chosen_format_converts_utf_16(shell: Shell, encoding: str) -> None:
         assert shell.client.keys.get("k") == value
 
 
-def test_get_prints_numbers_as_an_etcd_client_wrote_them(
-    shell: Shell, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_get_prints_numbers_as_an_etcd_client_wrote_them(shell: Shell) -> None:
     for text in ("1e3", "-0", "0.10000000000000000001", "42", "1.10"):
         put = {"key": b64encode(b"k").decode(), "value": b64encode(text.encode()).decode()}
         urlopen(f"http://{shell.address}/v3/kv/put", json.dumps(put).encode()).close()
@@ -136,8 +132,6 @@ def test_get_prints_numbers_as_an_etcd_client_wrote_them(
     assert shell.client.keys.get("k") == shell.json("key", "get", "k")["value"] == 1.1
     shell.client.keys.put("large", 1e22)
     assert shell("key", "get", "large").stdout == "1e+22\n"
-    monkeypatch.delitem(parser_of(reads._Get).parameters, "text")  # like a node of 0.2.0
-    assert shell("key", "get", "k").stdout == "1.1\n"
 
 
 def test_ttl_may_have_units(shell: Shell) -> None:

@@ -144,17 +144,12 @@ def test_the_failure_of_each_unreachable_node_is_reported(tmp_path: Path) -> Non
     assert (done.exit_code, all(node in done.output for node in nodes)) == (69, True)
 
 
-def test_a_problem_that_two_nodes_time_differently_is_shown_once() -> None:
-    texts = [f"transaction {at} has been open for {age}" for at in (1, 2) for age in ("9 s", "2 h")]
-    assert [one["text"] for one in distinct_records([{"problems": texts}], "problem")] == texts[::2]
-
-
-def test_problems_are_compared_by_code_and_subject_and_with_older_nodes_by_text() -> None:
+def test_problems_are_compared_by_code_and_subject() -> None:
     lags = [HealthProblem("member-lags", member=one, count=n) for one in "ab" for n in (1, 2)]
     backups = [HealthProblem("backup-overdue", seconds=seconds) for seconds in (8, 9)]
-    views = [{"problems": [backups[0].text, "other"]}, report([*lags, backups[1]], [])]
+    views = [report(backups[:1], []), report([*lags, backups[1]], [])]
     found = [record["text"] for record in distinct_records(views, "problem")]
-    assert found == [lags[0].text, lags[2].text, backups[1].text, "other"]
+    assert found == [backups[0].text, lags[0].text, lags[2].text]
 
 
 @pytest.mark.parametrize("flags", [(), ("--json",)])

@@ -1,11 +1,8 @@
 """`raftcoord tx` marks and selects the runs that fail, hang or lack a worker."""
 
-from typing import Any
-
 import pytest
 
-from raftcoord.client import Client, extensions
-from raftcoord.errors import Malformed
+from raftcoord.client import Client
 from raftcoord.machine.transactions import listing
 from raftcoord.server.operations.health import sagas
 from raftcoord.server.routes.transactions import problems
@@ -155,26 +152,6 @@ def test_retry_works_within_a_narrow_rule_or_names_the_missing_one(
         assert "ask for the rule `write transactions`" in cli.run("tx", "retry", *words, code=77)
         monkeypatch.setenv("RAFTCOORD_CREDENTIAL", writer)
         assert "Retried 1 transaction." in cli.run("tx", "retry", *words)
-
-
-def test_old_node_gives_an_unmarked_list_but_never_an_unfiltered_one(
-    cli: Cli, client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    request = extensions.request
-
-    def without_problems(client: Client, method: str, target: str) -> Any:
-        if "problems=" in target:
-            raise Malformed("unknown", field="problems", allowed="state, key, prefix, limit")
-        return request(client, method, target)
-
-    monkeypatch.setattr(extensions, "request", without_problems)
-    Run(client, "1")
-    output = cli.run("tx", "ls")
-    assert "steps/order/1" in output
-    assert "does not mark the problems" in output
-    assert "no worker has this run" in cli.run("tx", "show", "steps/order/1")
-    for words in ("--problem", "any"), ("--saga", "order"):
-        assert "cannot filter" in cli.run("tx", "ls", *words, code=1)
 
 
 def test_steps_are_done_refused_or_undone(cli: Cli, client: Client) -> None:

@@ -2,16 +2,14 @@
 
 import socket
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from raftcoord import __version__
-from raftcoord.cli import workers
 from raftcoord.cli.worker import announcement
 from raftcoord.client import Client, Saga
 from raftcoord.client.extensions import each_page, request
-from raftcoord.errors import Forbidden, NotFound
+from raftcoord.errors import Forbidden
 from tests.cli.fixtures import admin, cli, client, credential_of
 from tests.cli.helpers import Cli, lines
 from tests.cli.workers import workers_in
@@ -194,11 +192,3 @@ def test_run_needs_both_rules_and_a_worker_with_hidden_runs_is_not_idle(
     assert "polls 1 - 9.9 unknown" in output
     assert ("steps/order/1" in output) == row.startswith("busy")
     assert "you may not read all locks or transactions or rings" in output
-
-
-def test_old_node_is_named_as_the_cause(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
-    def without_route(*arguments: Any, **query: Any) -> None:
-        raise NotFound("no route matches")
-
-    monkeypatch.setattr(workers, "pages", without_route)
-    assert "0.7.0 or older cannot list workers" in cli.run("workers", code=1)

@@ -135,7 +135,9 @@ def view(node: str, leader: str | None, term: int, *problems: str) -> dict[str, 
     names = ("n1", "n2", "n3")
     members = [{"id": name, "http": f"{name}:80", "role": None, "voter": True} for name in names]
     known: dict[str, Any] = {"cluster": "t", "node": node, "leader": leader, "term": term}
-    return {**known, "members": members, "problems": list(problems)}
+    records = [{"code": text, "subject": {}, "figures": {}, "text": text} for text in problems]
+    health = {"problem_records": records, "warning_records": [], "tolerated_failures": 0}
+    return {**known, **health, "origin": 1, "members": members}
 
 
 @pytest.mark.parametrize(

@@ -88,12 +88,11 @@ def test_a_team_sees_a_dead_node_without_reading_the_cluster(
     assert not [one for one in opened.requests if "/v1/cluster" in one.url]
 
 
-def test_problems_of_other_versions_are_shown_as_text(
+def test_problems_of_a_newer_version_are_shown_as_text(
     window: Open, raftcoord_cluster: MemoryCluster
 ) -> None:
-    view = Caller(raftcoord_cluster)("GET", "cluster") | {"warnings": ["from an older node"]}
-    del view["warning_records"]
+    view = Caller(raftcoord_cluster)("GET", "cluster") | {"warning_records": []}
     view["problem_records"] = [{"code": "unknown", "text": "from a newer node"}]
     page = visit(window(), raftcoord_cluster)
     page.route("**/v1/cluster", lambda route: route.fulfill(json=view))
-    expect(page.locator(".problems li")).to_have_text(["from a newer node", "from an older node"])
+    expect(page.locator(".problems li")).to_have_text(["from a newer node"])

@@ -12,6 +12,7 @@ from typing import Any
 
 from raftcoord.cli.cluster.reports import most_informative
 from raftcoord.cli.shared.common import get
+from raftcoord.cli.shared.old_nodes import require_supported
 from raftcoord.client import Client, Unavailable
 from raftcoord.client.errors import require_cluster
 from raftcoord.client.extensions import settings_of
@@ -30,15 +31,10 @@ View = dict[str, Any]
 
 @dataclass(frozen=True)
 class _Answer:
-    """The response at one URL.
-
-    Attributes:
-        members: the HTTP address of each member that it lists, by id.
-    """
+    """The response at one URL."""
 
     url: str
     view: View
-    members: Mapping[str, str]
 
     @property
     def address(self) -> str:
@@ -48,14 +44,9 @@ class _Answer:
         """Return whether both nodes can belong to one cluster."""
         if self.view["cluster"] != other.view["cluster"]:
             return False
-        if self.view.get("origin") and other.view.get("origin"):
-            return bool(self.view["origin"] == other.view["origin"])
-        # Nodes before 0.6.0 report no origin. The addresses that they list come from the log, so
-        # members agree on them even behind a proxy, except on one that has just moved.
-        if self.members.keys().isdisjoint(other.members):
-            return True
-        known = {self.address, *self.members.values()}
-        return not known.isdisjoint({other.address, *other.members.values()})
+        # A node that has not received its cluster's log yet knows no origin.
+        ours, theirs = self.view["origin"], other.view["origin"]
+        return not ours or not theirs or ours == theirs
 
 
 @dataclass
@@ -141,11 +132,6 @@ def _sort_out(
     return responses
 
 
-def peer_addresses(status: View) -> dict[str, str]:
-    """Return the HTTP address of each other member in a /v1/status, by id."""
-    return {name: peer["http"] for name, peer in status["peers"].items()}
-
-
 def ask_members(
     client: Client, path: str, members: Callable[[View], Mapping[str, str]]
 ) -> Responses:
@@ -159,10 +145,12 @@ def ask_members(
     tls = create_tls_context(settings.ca, settings.urls)
 
     def ask(url: str, path: str = path) -> View | RaftcoordError:
+        read = partial(
+            read_node, url, ca=settings.ca, tls=tls, credential=settings.credential.value
+        )
         try:
-            view: View = read_node(
-                url, path, ca=settings.ca, tls=tls, credential=settings.credential.value
-            )
+            view: View = read(path)
+            require_supported(view, read)
         except RaftcoordError as error:
             return error
         return view
@@ -176,7 +164,7 @@ def ask_members(
                 if isinstance(view, RaftcoordError):
                     errors[url] = view
                 else:
-                    answers.append(_Answer(url, view, members(view)))
+                    answers.append(_Answer(url, view))
         responses = _sort_out(answers, errors, settings.urls)
         asked.update(urls)
         listed = [pair for view in responses.views.values() for pair in members(view).items()]
@@ -188,7 +176,7 @@ def ask_members(
         if isinstance(errors[url], Unauthenticated | Forbidden):
             status = ask(url, "/v1/status")
             if isinstance(status, dict):
-                answer = _Answer(url, status, peer_addresses(status))
+                answer = _Answer(url, status)
                 if not all(map(answer.may_share_cluster, ours)):
                     responses._leave_out(answer)
     return responses

@@ -103,17 +103,14 @@ def _print(found: dict[str, Any]) -> None:
     }
     show(found["features"], False, columns)
     echo(f"In all: {_size(found['used'])}. Budget: {_size(found['memory']) or 'none'}.")
-    if identities := found.get("identities"):  # older nodes report neither this nor the history
+    if identities := found["identities"]:
         echo("Largest identities, in all features:")
         for identity in identities:
             echo(f"  {_owner(identity)}")
-    if history := found.get("history"):
-        used, limit = _size(history["used"]), _size(history["limit"]) or "none"
-        echo(f"History of keys, outside the budget: {used}. Limit: {limit}.")
-    if found["enforced"]:
-        echo(f"Finished transactions shrink under pressure: {'yes' if found['shrink'] else 'no'}")
-    else:
-        echo("Fixed limits apply until the cluster has reached feature level 4.")
+    history = found["history"]
+    used, limit = _size(history["used"]), _size(history["limit"]) or "none"
+    echo(f"History of keys, outside the budget: {used}. Limit: {limit}.")
+    echo(f"Finished transactions shrink under pressure: {'yes' if found['shrink'] else 'no'}")
     for text in (*found["problems"], *found["warnings"]):
         echo(f"! {text}")
 

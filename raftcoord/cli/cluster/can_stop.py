@@ -2,8 +2,8 @@
 
 The problems of `cluster show` cannot tell: they include those of applications. The leader's view
 alone cannot either: it shows neither a follower's own state nor the connections among followers.
-The check therefore reads /v1/status of every member, which needs no credential, and needs only
-fields that all released builds have. A member that cannot be asked does not count.
+The check therefore reads /v1/status of every member, which needs no credential. A member that
+cannot be asked does not count.
 
 The statuses are not from one instant, so under load the members always seem to differ. A member
 has caught up if it has everything that any member had in the previous round of requests.
@@ -17,7 +17,7 @@ from math import ceil
 
 import click
 
-from raftcoord.cli.cluster.asking import IS_NAMESAKE, Responses, View, ask_members, peer_addresses
+from raftcoord.cli.cluster.asking import IS_NAMESAKE, Responses, View, ask_members
 from raftcoord.cli.shared.common import AS_JSON, duration, echo, echo_json, with_client
 from raftcoord.client import Client
 from raftcoord.consensus.rules.slow_disks import DEFAULT_TTL, is_slow, supported_ttl
@@ -29,9 +29,6 @@ UNSAFE = 1
 INTERVAL = 1.0
 """Seconds between two rounds of requests, and so the time in which a member must catch up."""
 _SEE = "see `raftcoord cluster show` and its log"
-_NEWER_FIELDS = {"sync_seconds": ("disk speed", "0.4.0"), "damaged": ("damage", "0.6.0")}
-"""What each field tells, and the first version that has it. An older node counts, or no cluster
-could be upgraded."""
 
 
 @dataclass(frozen=True)
@@ -87,7 +84,7 @@ def can_stop(
     earlier: Responses | None = None
     while True:
         is_last = earlier is not None and time.monotonic() >= deadline
-        responses = ask_members(client, "/v1/status", peer_addresses)
+        responses = ask_members(client, "/v1/status", _peer_addresses)
         if is_last:
             responses.require_any()
         if responses.views:
@@ -109,12 +106,17 @@ def can_stop(
         sys.exit(UNSAFE)
 
 
+def _peer_addresses(status: View) -> dict[str, str]:
+    """Return the HTTP address of each other member in a /v1/status, by id."""
+    return {name: peer["http"] for name, peer in status["peers"].items()}
+
+
 def _is_comparable(earlier: Responses, responses: Responses) -> bool:
     """Return whether the previous round has statuses, and of the same cluster as this one."""
     if not earlier.views:
         return False
     before, now = earlier.freshest(), responses.freshest()
-    return (before["cluster"], before.get("origin")) == (now["cluster"], now.get("origin"))
+    return (before["cluster"], before["origin"]) == (now["cluster"], now["origin"])
 
 
 def _doubt_about_cluster(responses: Responses) -> str | None:
@@ -124,7 +126,7 @@ def _doubt_about_cluster(responses: Responses) -> str | None:
     reason for doubt: that is a host which was left out of a restore.
     """
     latest = responses.freshest()
-    listed = peer_addresses(latest).values()
+    listed = _peer_addresses(latest).values()
     if any(url.split("://")[1] not in listed for url in responses.namesakes):
         return f"cannot tell which cluster named {latest['cluster']} is meant; correct --nodes"
     others = {name for url, name in responses.foreign.items() if url.split("://")[1] not in listed}
@@ -196,10 +198,6 @@ def judge(
         safe, reason = True, f"all {voters} members are healthy voters, and any one can stop"
     else:
         safe, reason = False, "with fewer than 3 voters, writes need all of them"
-    remaining = sorted(views.keys() - set(stopping))
-    for field, (subject, version) in _NEWER_FIELDS.items():
-        if safe and (older := [one for one in remaining if field not in responses.views[one]]):
-            reason += f" ({subject} unknown before version {version}: {', '.join(older)})"
     return Verdict(latest["cluster"], latest["leader"], safe, reason, obstacles)
 
 
@@ -223,11 +221,11 @@ def _defects(
         return
     if not is_voter or own["role"] == "learner":
         yield "is a learner, and does not vote yet"
-    if own.get("damaged"):
+    if own["damaged"]:
         yield f"has a damaged file, and could not restart; {_SEE}"
     if own["full"]:
         yield "has a full disk"
-    if is_slow(sync := own.get("sync_seconds", 0.0), ttl):
+    if is_slow(sync := own["sync_seconds"], ttl):
         yield (
             f"has a slow disk: a sync takes {sync * 1000:.0f} ms, so leases shorter than"
             f" {ceil(supported_ttl(sync))} s can expire; repair it, or pass your clients' --ttl"
@@ -244,7 +242,7 @@ def _defects(
     before = [known[one] for one in _connections(latest) & known.keys()]
     if (missing := max(one["revision"] for one in before) - own["revision"]) > 0:
         yield f"is behind: it has not applied {missing} commands"
-    # A follower of a released build reports that it is ready even while its disk hangs.
+    # Only the entries that a follower has acknowledged count towards a majority.
     if listed and latest["role"] == "leader":
         missing = max(one["commit"] for one in before) - (listed["match"] or 0)
         if missing > 0:

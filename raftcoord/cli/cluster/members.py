@@ -25,7 +25,6 @@ from raftcoord.cli.shared.common import (
 )
 from raftcoord.client import Client, Unavailable
 from raftcoord.client.extensions import request
-from raftcoord.consensus.rules.levels import former_version
 from raftcoord.errors import Forbidden, Overloaded, Unauthenticated
 
 HAS_PROBLEMS = 1
@@ -117,12 +116,12 @@ def wait_until_healthy(client: Client, seconds: float, voters: int | None = None
 
 
 def _sync_time(member: dict[str, Any]) -> str | None:
-    seconds = member.get("sync_seconds")  # older nodes omit it
+    seconds = member["sync_seconds"]
     return None if seconds is None else f"{seconds * 1000:.1f}ms"
 
 
 def _print_health(found: dict[str, Any]) -> None:
-    if found.get("tolerated_failures", -1) >= 0:  # older nodes omit it
+    if found["tolerated_failures"] >= 0:
         echo(f"Voters that can fail without stopping writes: {found['tolerated_failures']}")
     for problem in (*found["problems"], *found["warnings"]):
         echo(f"! {problem}")
@@ -151,31 +150,23 @@ def _combined(responses: Responses, voters: int) -> View:
     noticed += [f"{url} is left out: it {IS_NAMESAKE}" for url in responses.namesakes]
     if (count := sum(member["voter"] for member in found["members"])) < voters:
         noticed.append(f"only {count} of the expected {voters} members vote")
-    problems = distinct_records([*views, {"problems": noticed}], "problem")
+    problems = distinct_records(views, "problem")
+    problems += [
+        {"code": None, "subject": {}, "figures": {}, "text": text}
+        for text in dict.fromkeys(noticed)
+    ]
     warnings = distinct_records(views, "warning")
-    combined = found | {
-        "members": [one | {"version": _version(one, views)} for one in found["members"]],
+    return found | {
+        # A follower may know that it is not ready while the leader still counts it.
+        "tolerated_failures": min(
+            view["tolerated_failures"] for view in views if view["leader"] == found["leader"]
+        ),
         "problems": [record["text"] for record in problems],
         "warnings": [record["text"] for record in warnings],
         "problem_records": problems,
         "warning_records": warnings,
         "unanswered": {one["id"]: responses.error_at(one["http"]).detail for one in silent},
     }
-    if "tolerated_failures" in found:  # older nodes omit it
-        # A follower may know that it is not ready while the leader still counts it.
-        combined["tolerated_failures"] = min(
-            view["tolerated_failures"]
-            for view in views
-            if "tolerated_failures" in view and view["leader"] == found["leader"]
-        )
-    return combined
-
-
-def _version(member: dict[str, Any], views: list[View]) -> str | None:
-    """Return a member's version. A leader before 0.8.0 reports none, but other members may."""
-    listed = (one for view in views for one in view["members"] if one["id"] == member["id"])
-    reported = next(filter(None, (one.get("version") for one in listed)), None)
-    return reported or former_version(member.get("knows_level"))
 
 
 def _unanswered_problems(member: dict[str, Any], responses: Responses) -> Iterator[str]:

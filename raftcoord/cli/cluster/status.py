@@ -18,6 +18,7 @@ from raftcoord.cli.shared.common import (
     show,
     tls_options,
 )
+from raftcoord.cli.shared.old_nodes import require_supported
 from raftcoord.client import Unavailable
 from raftcoord.client.transport.addresses import (
     create_tls_context,
@@ -68,7 +69,8 @@ def status(nodes: str, ca: str | None, as_json: bool) -> None:
     }
     show(found, as_json, columns)
     if not as_json:
-        for record in distinct_records(found, "problem") + distinct_records(found, "warning"):
+        views = [record for record in found if "problem_records" in record]
+        for record in distinct_records(views, "problem") + distinct_records(views, "warning"):
             echo(f"! {record['text']}")
     if not any(map(_can_serve, found)):
         if refusals := [error for error in errors if isinstance(error, CallerError)]:
@@ -80,16 +82,13 @@ def _health(read: Callable[[str, str], Any], url: str) -> dict[str, Any]:
     """Return the problems that a node reports. Raises Unauthenticated, unlike /v1/status."""
     try:
         view = read(url, "/v1/cluster")
+        require_supported(view, partial(read, url))
     except Unauthenticated:
         raise
-    except RaftcoordError as error:  # the caller may lack the permission
+    except RaftcoordError as error:  # a missing permission, or a node that is too old
         return {"problem": f"its problems are unknown: {error.detail}"}
-    return {
-        "problems": view["problems"],
-        "warnings": view.get("warnings", []),  # older nodes omit these two
-        "tolerated_failures": view.get("tolerated_failures"),
-        **{key: view[key] for key in ("problem_records", "warning_records") if key in view},
-    }
+    fields = ("problems", "warnings", "tolerated_failures", "problem_records", "warning_records")
+    return {field: view[field] for field in fields}
 
 
 def _can_serve(record: dict[str, Any]) -> bool:

@@ -28,7 +28,7 @@ from raftcoord.cli.shared.prefixes import narrow, suggesting
 from raftcoord.client import Client
 from raftcoord.client.extensions import each_page
 from raftcoord.client.keys.values import MAX_TTL, MIN_TTL, KeyEntry, entry_of, parse_key
-from raftcoord.errors import Malformed, NotFound, UnknownKey
+from raftcoord.errors import UnknownKey
 
 PREVIEW: Final = 60
 """Characters of a value in a table."""
@@ -121,8 +121,6 @@ def _entry_as_written(client: Client, name: str) -> KeyEntry | None:
         fields = get(client, f"/v1/keys/{quote(parse_key(name), safe='')}?text=true")
     except UnknownKey:
         return None
-    except (Malformed, NotFound):  # a node of 0.2.0 or earlier, or an error that recurs here
-        return client.keys.entry(name)
     entry = entry_of(fields)
     if type(entry.value) in (int, float) and fields["text"].encode() != encode(entry.value):
         return entry._replace(value=fields["text"].removesuffix("\n"))

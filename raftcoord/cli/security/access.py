@@ -156,9 +156,7 @@ def list_credentials(client: Client, as_json: bool) -> None:
     found = [
         {"identity": identity["name"], **times}
         for identity in pages(client, "identities")
-        for times in identity.get("credential_times")
-        # An older node lists only the public parts, and its cluster has no lifetimes.
-        or [{"id": one, "created": None, "expires_in": None} for one in identity["credentials"]]
+        for times in identity["credential_times"]
     ]
     columns = {
         "identity": getter("identity"),

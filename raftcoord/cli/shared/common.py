@@ -14,13 +14,21 @@ from typing import Any, NoReturn
 import click
 from rich.cells import cell_len, set_cell_size
 
+from raftcoord.cli.shared.old_nodes import require_supported
 from raftcoord.cli.shared.posix import other_owner
 from raftcoord.client import Client
 from raftcoord.client.extensions import each_page, request
 from raftcoord.client.locks import owners
 from raftcoord.client.transport import addresses
 from raftcoord.client.transport.addresses import DEFAULT
-from raftcoord.errors import ConfigInvalid, Malformed, RaftcoordError, printable, printable_json
+from raftcoord.errors import (
+    ConfigInvalid,
+    Malformed,
+    NotFound,
+    RaftcoordError,
+    printable,
+    printable_json,
+)
 from raftcoord.shared import arguments, cluster_name
 from raftcoord.shared.inputs import parse_duration
 
@@ -196,7 +204,11 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
     def run(nodes: str, ca: str | None, **options: Any) -> None:
         try:
             with Client(nodes, ca=ca) as client:
-                command(client, **options)
+                try:
+                    command(client, **options)
+                except (KeyError, NotFound):  # an old node lacks fields and routes
+                    require_supported(get(client, "/v1/status"), functools.partial(get, client))
+                    raise
         except RaftcoordError as error:
             fail(error)
         except UnicodeEncodeError as error:

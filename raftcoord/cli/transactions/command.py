@@ -226,7 +226,7 @@ def _retries(part: Record) -> Record:
 
 def _has_turn(retries: Record) -> bool:
     """Return whether a participant's next attempt waits for nothing but its backoff."""
-    return bool(retries and retries.get("active", True))  # failures and older nodes omit `active`
+    return bool(retries and retries.get("active", True))  # only a callback has `active`
 
 
 def _last_failure(record: Record, part: Record) -> str | None:
@@ -348,9 +348,6 @@ def _retry_one(client: Client, record: Record, as_json: bool) -> None:
     called = ", ".join(name for name, part in parts if _has_turn(part.get("callback", {})))
     failed = ", ".join(name for name, part in parts if "failure" in part)
     if not called and not failed:
-        step = record["participants"].get(record.get("step"), {})
-        if record["state"] != "lost" and _last_failure(record, step):
-            raise _nothing_to_do(record, "is unchanged: retrying this step needs feature level 7")
         raise _nothing_to_do(record, "has no request to retry")
     sentences = [
         called and f"The leader calls {called} now.",
@@ -454,8 +451,6 @@ def forget(client: Client, record: Record, yes: bool, force: bool, as_json: bool
         response = _forget_run(client, record, locks)
     else:
         response = _post(client, number, "forget")
-    if state not in _FORGETTING and not get(client, f"{_PATH}/{number}").get("shrunk"):
-        raise _nothing_to_do(record, "is unchanged: shrinking needs feature level 4")
     if as_json:
         echo_json(response)
     elif state in _FORGETTING:

@@ -52,7 +52,6 @@ export default {
   "owner-anonymous": "anonymous",
   "budget-use": "The state uses {used} of a memory budget of {budget}.",
   "use-without-budget": "The state uses {used}. There is no memory budget.",
-  "budget-needs-level": "Fixed limits apply until the cluster has reached feature level 4.",
   "change-limit": "Change limit",
   "change-limit-title": "Change limit: {name}",
   "change-limit-text": "Enter a size such as 2GiB or 300MB, none for no limit, or default. It applies to all nodes at once, so each needs enough memory. Nothing is deleted.",
@@ -493,7 +492,7 @@ export default {
   "no-visible-workers": "Your rules show no worker. Others may be running.",
   "hidden-work": "Your rules can hide runs, the status of pollers, and workers without a version. To see all, you need “read locks”, “read transactions” and “read rings”.",
   "own-workers": "These are the workers of your identity. Others need the rule “read sessions”.",
-  "workers-text": "A process without a version is an older worker, or a program that calls work or run. It is listed only while it executes a run or has a poller.",
+  "workers-text": "A process without a version is a program that calls work or run. It is listed only while it executes a run or has a poller.",
 
   "session": "Session",
   "about": "Metadata",

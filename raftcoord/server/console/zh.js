@@ -52,7 +52,6 @@ export default {
   "owner-anonymous": "匿名",
   "budget-use": "状态已占用 {used}，内存预算为 {budget}。",
   "use-without-budget": "状态已占用 {used}，未设置内存预算。",
-  "budget-needs-level": "集群达到功能级别 4 之前，使用固定上限。",
   "change-limit": "修改上限",
   "change-limit-title": "修改上限：{name}",
   "change-limit-text": "请输入大小（如 2GiB 或 300MB）；none 表示不限，default 表示默认值。设置立即对所有节点生效，因此每个节点都需要有足够的内存。不会删除任何数据。",
@@ -554,7 +553,7 @@ export default {
   "no-visible-workers": "您的规则范围内没有可见的工作进程；可能有其他工作进程正在运行。",
   "hidden-work": "您的规则可能隐藏部分事务、轮询器的状态和没有版本的工作进程。查看全部需要规则“read locks”、“read transactions”和“read rings”。",
   "own-workers": "这些是您的身份启动的工作进程。查看其他工作进程需要规则“read sessions”。",
-  "workers-text": "没有版本的进程是旧版工作进程，或自行调用 work 或 run 的程序；只有在执行事务或运行轮询器时才会列出。",
+  "workers-text": "没有版本的进程是自行调用 work 或 run 的程序；只有在执行事务或运行轮询器时才会列出。",
 
   "session": "会话",
   "about": "元数据",

@@ -45,16 +45,14 @@ export class Capacity {
     return rows.length > 0 && h("section", { class: "identities" }, content);
   }
 
-  summary({ enforced, memory, used, shrink, ...health }) {
+  summary({ memory, used, shrink, ...health }) {
     const texts = [...recordsOf(health, "problem"), ...recordsOf(health, "warning")].map(describe);
     const values = { used: size(used), budget: memory && size(memory) };
     return h(
       "section",
       { class: "budget" },
       h("p", null, t(memory ? "budget-use" : "use-without-budget", values), this.change("memory")),
-      enforced
-        ? h("p", null, t(shrink ? "shrinking-on" : "shrinking-off"), this.toggleShrink(!shrink))
-        : h("p", null, t("budget-needs-level")),
+      h("p", null, t(shrink ? "shrinking-on" : "shrinking-off"), this.toggleShrink(!shrink)),
       texts.length > 0 &&
         h(
           "ul",
@@ -90,7 +88,7 @@ export class Capacity {
   }
 
   change(name) {
-    return action(t("change-limit"), title(name), this.why(), () => ({
+    return action(t("change-limit"), title(name), whyNot("admin", "cluster"), () => ({
       title: t("change-limit-title", { name: title(name) }),
       text: t("change-limit-text"),
       field: t("memory-limit"),
@@ -109,7 +107,7 @@ export class Capacity {
 
   toggleShrink(shrink) {
     const verb = t(shrink ? "turn-on" : "turn-off");
-    return action(verb, t("shrinking"), this.why(), () => ({
+    return action(verb, t("shrinking"), whyNot("admin", "cluster"), () => ({
       title: t("shrinking"),
       text: t("shrinking-text"),
       verb,
@@ -118,10 +116,6 @@ export class Capacity {
         return t("setting-changed");
       },
     }));
-  }
-
-  why() {
-    return whyNot("admin", "cluster") ?? (this.budget.enforced ? null : t("budget-needs-level"));
   }
 }
 

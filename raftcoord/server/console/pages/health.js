@@ -36,9 +36,8 @@ export function describe({ code, subject, figures, text }) {
   return [...parts, " · ", h("a", { href: listOf("failing") }, t("list-failing"))];
 }
 
-/** Return a response's records of the kind "problem" or "warning". Older nodes send only texts. */
-export const recordsOf = (response, kind) =>
-  response?.[`${kind}_records`] ?? (response?.[`${kind}s`] ?? []).map((text) => ({ text }));
+/** Return a response's records of the kind "problem" or "warning". */
+export const recordsOf = (response, kind) => response?.[`${kind}_records`] ?? [];
 
 /** Return the problems. Without the permission to read `cluster`, the public status shows some. */
 export function problemsOf({ node, leader, ready, full, peers }, cluster) {
