@@ -4,10 +4,18 @@ from typing import Any
 
 import click
 
-from raftcoord.cli.shared.common import AS_JSON, getter, pages, show, warn, with_client
+from raftcoord.cli.shared.common import (
+    AS_JSON,
+    UNKNOWN_AGES,
+    getter,
+    show,
+    warn,
+    with_client,
+)
 from raftcoord.cli.shared.durations import short_duration
 from raftcoord.cli.shared.prefixes import readable_prefixes
 from raftcoord.client import Client
+from raftcoord.client.extensions import each_response
 from raftcoord.shared.saga_hooks import is_hook
 
 _Record = dict[str, Any]
@@ -36,7 +44,10 @@ def workers(client: Client, as_json: bool) -> None:
             f"you may not read all {' or '.join(lacking)}, so this list can lack runs, the status"
             " of pollers, and workers without a version"
         )
-    found = pages(client, "workers", own=own)
+    responses = list(each_response(client, "workers", own=own))
+    if any(response.get("incomplete") for response in responses):
+        warn(f"steps may have been running for longer than shown, and be overdue, {UNKNOWN_AGES}")
+    found = [worker for response in responses for worker in response["workers"]]
     found.sort(key=lambda worker: (worker["host"] or "", worker["pid"] or 0))
     show(found, as_json, _WORKER_COLUMNS)
     runs = [{**run, "worker": worker} for worker in found for run in worker["runs"]]

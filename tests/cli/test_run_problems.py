@@ -3,6 +3,7 @@
 import pytest
 
 from raftcoord.client import Client
+from raftcoord.client.extensions import request
 from raftcoord.machine.transactions import listing
 from raftcoord.server.operations.health import sagas
 from raftcoord.server.routes.transactions import problems
@@ -61,6 +62,22 @@ def test_list_says_once_that_it_may_miss_runs(
     for words in [], ["--problem", "any"], ["--problem", "unattended"]:
         assert cli.run("tx", "ls", *words).count("may miss") == 1
     assert "may miss" not in cli.run("tx", "ls", "--problem", "failing")
+
+
+def test_show_says_that_a_run_may_have_stalled_unnoticed(cli: Cli, client: Client) -> None:
+    def doubts(key: str) -> bool:
+        return "may be overdue or unattended" in cli.run("tx", "show", key)
+
+    Run(client, "2", saga="steps/refund/").take()
+    Run(client, "1").succeed("a")
+    begin = {"participants": ["db"], "timeout": 900, "key": "plain"}
+    request(client, "POST", "/v1/transactions", begin)
+    cli.here.advance(TOO_LONG)
+    assert not doubts("steps/order/1")
+    load_snapshot(cli.here, has_notes=False)
+    assert doubts("steps/order/1")
+    assert not doubts("steps/refund/2"), "the time of its grant proves that it is overdue"
+    assert not doubts("plain")
 
 
 def test_run_behind_a_backlog_is_not_marked(cli: Cli, client: Client) -> None:

@@ -15,7 +15,7 @@ from tests.cli.helpers import Cli, lines
 from tests.cli.workers import workers_in
 from tests.cluster.harness import wait_for
 from tests.server.operations.saga_runs import Run
-from tests.server.operations.sick_runs import TOO_LONG, FakeWorker
+from tests.server.operations.sick_runs import TOO_LONG, FakeWorker, load_snapshot
 
 __all__ = ["admin", "cli", "client"]
 ORDER = "steps/order/"
@@ -117,6 +117,20 @@ def test_undo_is_named_only_once_the_step_has_ended(
         cli.here.end_sessions()
         FakeWorker(client, "second", None).take(f"{ORDER}{run.id}")
     assert f"steps/order/1 {shown}" in lines(cli.run("workers"))[-1]
+
+
+@pytest.mark.parametrize("has_notes", [True, False])
+def test_overdue_step_is_marked_after_a_restart_or_else_doubted(
+    cli: Cli, client: Client, has_notes: bool
+) -> None:
+    run = Run(client, "1")
+    FakeWorker(client, "host", [ORDER]).take(f"{ORDER}{run.id}")
+    run.succeed("a")
+    cli.here.advance(TOO_LONG)
+    load_snapshot(cli.here, has_notes=has_notes)
+    output = cli.run("workers")
+    assert lines(output)[-1].endswith("overdue") == has_notes
+    assert ("for longer than shown" in output) != has_notes
 
 
 def test_dead_container_is_silent_beside_its_successor(cli: Cli, client: Client) -> None:

@@ -32,6 +32,11 @@ from raftcoord.errors import (
 from raftcoord.shared import arguments, cluster_name
 from raftcoord.shared.inputs import parse_duration
 
+UNKNOWN_AGES = (
+    "because the node does not know when some runs last advanced: ask another node, or repeat the"
+    " command after health.max_step_age"
+)
+"""End of the warning about a response that is `incomplete`."""
 _FILE = click.Path(dir_okay=False)
 _UNITS = "The units are ms, s, m, h and d, as in 10m or 1h30m."
 

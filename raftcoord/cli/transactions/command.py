@@ -248,7 +248,9 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
     locks = saga_runs.lock_names(record)
     is_unfinished = _state(record) in _UNFINISHED
     refusal = saga_runs.refusal(record)
-    problems = problems_of(client, record["key"]) if is_unfinished and "key" in record else []
+    problems = []
+    if is_unfinished and "key" in record:
+        problems = problems_of(client, record["key"], is_run=saga_runs.is_run(record))
     _print_fields(
         id=record["id"],
         key=record.get("key"),

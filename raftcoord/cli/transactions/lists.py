@@ -1,16 +1,11 @@
 """The requests of `raftcoord tx` for the problems of transactions."""
 
-from typing import Any, Final
+from typing import Any
 
-from raftcoord.cli.shared.common import pages, warn
+from raftcoord.cli.shared.common import UNKNOWN_AGES, warn
 from raftcoord.cli.shared.prefixes import narrow
 from raftcoord.client import Client
 from raftcoord.client.extensions import each_response
-
-_INCOMPLETE: Final = (
-    "this list may miss overdue or unattended runs, because the node does not know when some runs"
-    " last advanced: ask another node, or repeat the command after health.max_step_age"
-)
 
 
 def marked_entries(client: Client, prefix: str, **filters: str | None) -> list[Any]:
@@ -23,11 +18,19 @@ def marked_entries(client: Client, prefix: str, **filters: str | None) -> list[A
         )
     ]
     if any(response.get("incomplete") for response in responses):
-        warn(_INCOMPLETE)
+        warn(f"this list may miss overdue or unattended runs, {UNKNOWN_AGES}")
     return [entry for response in responses for entry in response["transactions"]]
 
 
-def problems_of(client: Client, key: str) -> list[str]:
-    """Return the problems of the transaction with a key."""
-    found = pages(client, "transactions", key=key, problems="true")
-    return [problem for record in found for problem in record.get("problems", ())]
+def problems_of(client: Client, key: str, *, is_run: bool) -> list[str]:
+    """Return the problems of the unfinished transaction with a key, and warn if one may be missing.
+
+    Args:
+        is_run: whether it is the run of a `Saga`. Only those can be overdue or unattended.
+    """
+    (response,) = each_response(client, "transactions", key=key, problems="true")
+    problems = [one for record in response["transactions"] for one in record.get("problems", ())]
+    is_stalled = "overdue" in problems or "unattended" in problems
+    if is_run and not is_stalled and response.get("incomplete"):
+        warn(f"this run may be overdue or unattended, {UNKNOWN_AGES}")
+    return problems

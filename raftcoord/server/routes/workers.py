@@ -49,7 +49,10 @@ async def list_workers(context: AppContext, request: Request, params: _List) -> 
     await request.next_turn()
     rows = (process for process in processes if process.first.id > (params.after or 0))
     entries, cursor = page(rows, params.limit, lambda process: process.first.id, Process.view)
-    return Response({"workers": entries, "next": cursor}, result.revision, headers=result.headers)
+    view: schemas.Workers = {"workers": entries, "next": cursor}
+    if backlog.runs.uncertain and any(worker["runs"] for worker in entries):
+        view["incomplete"] = True
+    return Response(view, result.revision, headers=result.headers)
 
 
 ROUTES = (

@@ -85,7 +85,13 @@ class Worker(TypedDict):
 
 
 class Workers(TypedDict):
-    """A page of workers."""
+    """A page of workers.
+
+    Attributes:
+        incomplete: true if a listed run may be overdue without being marked so, because the node
+            does not know when some runs last advanced.
+    """
 
     workers: list[Worker]
     next: Next[int]
+    incomplete: NotRequired[bool]
