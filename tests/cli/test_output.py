@@ -14,10 +14,11 @@ import pytest
 from click.testing import CliRunner
 
 from cluster.harness.waiting import wait_for
-from raftcoord.cli import main, views
+from raftcoord.cli import main
 from raftcoord.cli.cluster import members
 from raftcoord.cli.cluster.asking import ask_members
 from raftcoord.cli.cluster.reports import distinct_records
+from raftcoord.cli.rings import command as rings
 from raftcoord.client import Change, Client
 from raftcoord.commands import AcquireLock
 from raftcoord.local.data.layout import free_port
@@ -51,14 +52,14 @@ def test_ring_plan_shows_all_pages_of_one_version(cli: Cli, monkeypatch) -> None
     before = put(cli, *(f"/v1/rings/r/members/old{number}" for number in range(3)))
     put(cli, *(f"/v1/rings/r/members/new{number}" for number in range(3)))
     assert len(cli.run("ring", "plan", "r", str(before)).splitlines()) > 1_001
-    get = views.get
+    get = rings.get
 
     def get_and_change(client: object, target: str) -> object:
         found = get(client, target)
         put(cli, "/v1/rings/r/members/late")
         return found
 
-    monkeypatch.setattr(views, "get", get_and_change)
+    monkeypatch.setattr(rings, "get", get_and_change)
     plan = cli.json("ring", "plan", "r", str(before))
     assert sum(one["share"] for one in plan["ranges"]) == pytest.approx(plan["share"])
     assert (plan["next"], "late" in str(plan)) == (None, False)
@@ -143,17 +144,12 @@ def test_the_failure_of_each_unreachable_node_is_reported(tmp_path: Path) -> Non
     assert (done.exit_code, all(node in done.output for node in nodes)) == (69, True)
 
 
-def test_a_problem_that_two_nodes_time_differently_is_shown_once() -> None:
-    texts = [f"transaction {at} has been open for {age}" for at in (1, 2) for age in ("9 s", "2 h")]
-    assert [one["text"] for one in distinct_records([{"problems": texts}], "problem")] == texts[::2]
-
-
-def test_problems_are_compared_by_code_and_subject_and_with_older_nodes_by_text() -> None:
+def test_problems_are_compared_by_code_and_subject() -> None:
     lags = [HealthProblem("member-lags", member=one, count=n) for one in "ab" for n in (1, 2)]
     backups = [HealthProblem("backup-overdue", seconds=seconds) for seconds in (8, 9)]
-    views = [{"problems": [backups[0].text, "other"]}, report([*lags, backups[1]], [])]
+    views = [report(backups[:1], []), report([*lags, backups[1]], [])]
     found = [record["text"] for record in distinct_records(views, "problem")]
-    assert found == [lags[0].text, lags[2].text, backups[1].text, "other"]
+    assert found == [backups[0].text, lags[0].text, lags[2].text]
 
 
 @pytest.mark.parametrize("flags", [(), ("--json",)])

@@ -1,11 +1,9 @@
 """`raftcoord tx` marks and selects the runs that fail, hang or lack a worker."""
 
-from typing import Any
-
 import pytest
 
-from raftcoord.client import Client, extensions
-from raftcoord.errors import Malformed
+from raftcoord.client import Client
+from raftcoord.client.extensions import request
 from raftcoord.machine.transactions import listing
 from raftcoord.server.operations.health import sagas
 from raftcoord.server.routes.transactions import problems
@@ -64,6 +62,22 @@ def test_list_says_once_that_it_may_miss_runs(
     for words in [], ["--problem", "any"], ["--problem", "unattended"]:
         assert cli.run("tx", "ls", *words).count("may miss") == 1
     assert "may miss" not in cli.run("tx", "ls", "--problem", "failing")
+
+
+def test_show_says_that_a_run_may_have_stalled_unnoticed(cli: Cli, client: Client) -> None:
+    def doubts(key: str) -> bool:
+        return "may be overdue or unattended" in cli.run("tx", "show", key)
+
+    Run(client, "2", saga="steps/refund/").take()
+    Run(client, "1").succeed("a")
+    begin = {"participants": ["db"], "timeout": 900, "key": "plain"}
+    request(client, "POST", "/v1/transactions", begin)
+    cli.here.advance(TOO_LONG)
+    assert not doubts("steps/order/1")
+    load_snapshot(cli.here, has_notes=False)
+    assert doubts("steps/order/1")
+    assert not doubts("steps/refund/2"), "the time of its grant proves that it is overdue"
+    assert not doubts("plain")
 
 
 def test_run_behind_a_backlog_is_not_marked(cli: Cli, client: Client) -> None:
@@ -155,26 +169,6 @@ def test_retry_works_within_a_narrow_rule_or_names_the_missing_one(
         assert "ask for the rule `write transactions`" in cli.run("tx", "retry", *words, code=77)
         monkeypatch.setenv("RAFTCOORD_CREDENTIAL", writer)
         assert "Retried 1 transaction." in cli.run("tx", "retry", *words)
-
-
-def test_old_node_gives_an_unmarked_list_but_never_an_unfiltered_one(
-    cli: Cli, client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    request = extensions.request
-
-    def without_problems(client: Client, method: str, target: str) -> Any:
-        if "problems=" in target:
-            raise Malformed("unknown", field="problems", allowed="state, key, prefix, limit")
-        return request(client, method, target)
-
-    monkeypatch.setattr(extensions, "request", without_problems)
-    Run(client, "1")
-    output = cli.run("tx", "ls")
-    assert "steps/order/1" in output
-    assert "does not mark the problems" in output
-    assert "no worker has this run" in cli.run("tx", "show", "steps/order/1")
-    for words in ("--problem", "any"), ("--saga", "order"):
-        assert "cannot filter" in cli.run("tx", "ls", *words, code=1)
 
 
 def test_steps_are_done_refused_or_undone(cli: Cli, client: Client) -> None:

@@ -2,22 +2,20 @@
 
 import socket
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from raftcoord import __version__
-from raftcoord.cli import workers
 from raftcoord.cli.worker import announcement
 from raftcoord.client import Client, Saga
 from raftcoord.client.extensions import each_page, request
-from raftcoord.errors import Forbidden, NotFound
+from raftcoord.errors import Forbidden
 from tests.cli.fixtures import admin, cli, client, credential_of
 from tests.cli.helpers import Cli, lines
 from tests.cli.workers import workers_in
 from tests.cluster.harness import wait_for
 from tests.server.operations.saga_runs import Run
-from tests.server.operations.sick_runs import TOO_LONG, FakeWorker
+from tests.server.operations.sick_runs import TOO_LONG, FakeWorker, load_snapshot
 
 __all__ = ["admin", "cli", "client"]
 ORDER = "steps/order/"
@@ -121,6 +119,20 @@ def test_undo_is_named_only_once_the_step_has_ended(
     assert f"steps/order/1 {shown}" in lines(cli.run("workers"))[-1]
 
 
+@pytest.mark.parametrize("has_notes", [True, False])
+def test_overdue_step_is_marked_after_a_restart_or_else_doubted(
+    cli: Cli, client: Client, has_notes: bool
+) -> None:
+    run = Run(client, "1")
+    FakeWorker(client, "host", [ORDER]).take(f"{ORDER}{run.id}")
+    run.succeed("a")
+    cli.here.advance(TOO_LONG)
+    load_snapshot(cli.here, has_notes=has_notes)
+    output = cli.run("workers")
+    assert lines(output)[-1].endswith("overdue") == has_notes
+    assert ("for longer than shown" in output) != has_notes
+
+
 def test_dead_container_is_silent_beside_its_successor(cli: Cli, client: Client) -> None:
     FakeWorker(client, "pod", [ORDER], owner="dead").take(f"{ORDER}{Run(client, '1').id}")
     cli.here.advance(501)
@@ -194,11 +206,3 @@ def test_run_needs_both_rules_and_a_worker_with_hidden_runs_is_not_idle(
     assert "polls 1 - 9.9 unknown" in output
     assert ("steps/order/1" in output) == row.startswith("busy")
     assert "you may not read all locks or transactions or rings" in output
-
-
-def test_old_node_is_named_as_the_cause(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
-    def without_route(*arguments: Any, **query: Any) -> None:
-        raise NotFound("no route matches")
-
-    monkeypatch.setattr(workers, "pages", without_route)
-    assert "0.7.0 or older cannot list workers" in cli.run("workers", code=1)

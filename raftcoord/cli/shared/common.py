@@ -14,16 +14,29 @@ from typing import Any, NoReturn
 import click
 from rich.cells import cell_len, set_cell_size
 
+from raftcoord.cli.shared.old_nodes import require_supported
 from raftcoord.cli.shared.posix import other_owner
 from raftcoord.client import Client
 from raftcoord.client.extensions import each_page, request
 from raftcoord.client.locks import owners
 from raftcoord.client.transport import addresses
 from raftcoord.client.transport.addresses import DEFAULT
-from raftcoord.errors import ConfigInvalid, Malformed, RaftcoordError, printable, printable_json
+from raftcoord.errors import (
+    ConfigInvalid,
+    Malformed,
+    NotFound,
+    RaftcoordError,
+    printable,
+    printable_json,
+)
 from raftcoord.shared import arguments, cluster_name
 from raftcoord.shared.inputs import parse_duration
 
+UNKNOWN_AGES = (
+    "because the node does not know when some runs last advanced: ask another node, or repeat the"
+    " command after health.max_step_age"
+)
+"""End of the warning about a response that is `incomplete`."""
 _FILE = click.Path(dir_okay=False)
 _UNITS = "The units are ms, s, m, h and d, as in 10m or 1h30m."
 
@@ -196,7 +209,11 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
     def run(nodes: str, ca: str | None, **options: Any) -> None:
         try:
             with Client(nodes, ca=ca) as client:
-                command(client, **options)
+                try:
+                    command(client, **options)
+                except (KeyError, NotFound):  # an old node lacks fields and routes
+                    require_supported(get(client, "/v1/status"), functools.partial(get, client))
+                    raise
         except RaftcoordError as error:
             fail(error)
         except UnicodeEncodeError as error:

@@ -88,7 +88,7 @@ export class Capacity {
   }
 
   change(name) {
-    return action(t("change-limit"), title(name), this.why(), () => ({
+    return action(t("change-limit"), title(name), whyNot("admin", "cluster"), () => ({
       title: t("change-limit-title", { name: title(name) }),
       text: t("change-limit-text"),
       field: t("memory-limit"),
@@ -107,7 +107,7 @@ export class Capacity {
 
   toggleShrink(shrink) {
     const verb = t(shrink ? "turn-on" : "turn-off");
-    return action(verb, t("shrinking"), this.why(), () => ({
+    return action(verb, t("shrinking"), whyNot("admin", "cluster"), () => ({
       title: t("shrinking"),
       text: t("shrinking-text"),
       verb,
@@ -116,10 +116,6 @@ export class Capacity {
         return t("setting-changed");
       },
     }));
-  }
-
-  why() {
-    return whyNot("admin", "cluster");
   }
 }
 
