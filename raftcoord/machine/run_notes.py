@@ -8,6 +8,9 @@ the entries before it. It could ask its peers, but they may have restarted too.
 So a node writes its notes into each snapshot, and the node that loads the snapshot continues them.
 They depend on the log alone, except that the time of an entry can be noted up to a second late. No
 command reads them, the digest does not cover them, and backups omit them.
+
+The notes also have the time at which each unfinished transaction entered its state, for the same
+reasons; see `server.gateway.transaction_ages`.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -57,12 +60,14 @@ class RunTimes(Struct, array_like=True, gc=False):
 _HEAD: Final = "run-notes"
 _TIMES: Final = "run-times"
 _SERVED: Final = "served-sagas"
+_ENTERED: Final = "transaction-times"
 _COMPLETE_SINCE: Final = "complete-since"
 
 READERS: Final[Mapping[str, Callable[[Raw], list[tuple[Any, Any]]]]] = {
     _HEAD: Decoder(list[tuple[str, int]]).decode,
     _TIMES: Decoder(list[tuple[int, RunTimes]]).decode,
     _SERVED: Decoder(list[tuple[str, int]]).decode,
+    _ENTERED: Decoder(list[tuple[int, int]]).decode,
 }
 """The decoder of a batch of rows, for each section that the notes have in a snapshot."""
 
@@ -74,11 +79,14 @@ class RunNotes(NamedTuple):
         complete_since: cluster time from which the notes cover every entry.
         times: by the run's id. A run that has not changed since `complete_since` can be missing.
         served: by a saga's prefix, when one of its workers last took a run that had waited.
+        entered: by a transaction's id, when it was decided, or else when it began. One that has
+            done neither since `complete_since` is missing, and a finished one can be left over.
     """
 
     complete_since: int
     times: dict[int, RunTimes]
     served: dict[str, int]
+    entered: dict[int, int]
 
     def sections(self) -> dict[str, Iterable[tuple[Any, Any]]]:
         """Return the rows of each section of a snapshot."""
@@ -89,6 +97,7 @@ class RunNotes(NamedTuple):
             _HEAD: [(_COMPLETE_SINCE, self.complete_since)],
             _TIMES: times,
             _SERVED: self.served.items(),
+            _ENTERED: self.entered.items(),
         }
 
 
@@ -97,4 +106,6 @@ def notes_in(sections: Mapping[str, dict[Any, Any]]) -> RunNotes | None:
     complete_since = sections[_HEAD].get(_COMPLETE_SINCE)
     if complete_since is None:
         return None
-    return RunNotes(complete_since, times=sections[_TIMES], served=sections[_SERVED])
+    return RunNotes(
+        complete_since, times=sections[_TIMES], served=sections[_SERVED], entered=sections[_ENTERED]
+    )

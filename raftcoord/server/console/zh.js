@@ -174,6 +174,7 @@ export default {
   "problem.share-nearly-full": "身份 {identity} 已占用其在上限 `{limit}` 下可用空间的 {percent}%，达到 {limit_percent}% 后可能被拒绝：请查明它为何需要这么多，或用 `raftcoord budget set --{limit} SIZE` 提高上限",
   "problem.share-full": "身份 {identity} 已用尽其在 {node} 上 {setting} 的份额，无法再获得更多：请查明它为何需要这么多，或提高该上限",
   "problem.run-ages-unknown": "{count} 个 Saga 可能已停滞而未被发现；{node} 不知道它们上次推进的时间，因此从快照起计时：请查询其他节点，或在 health.max_step_age 之后再检查",
+  "problem.transaction-ages-unknown": "可能有事务停留在 {state} 状态过久而未被发现；{node} 不知道它何时进入该状态，因此从快照起计时：请查看 `raftcoord tx ls --state {state}`，或在 health.max_transaction_age 之后再检查",
   "problem.processor-short": "{node} 的处理器时间不足，只得到一个核心的 {percent} %；这也可能导致同步变慢和重新选举：请降低其负载，或为它提供更多处理器时间",
   "problem.memory-below-budget": "{node} 的内存上限为 {limit_mib} MiB（{source}），而 {budget_mib} MiB 的预算需要 {needed_mib} MiB：请为节点增加内存，或用 `raftcoord budget set --memory SIZE` 降低预算",
   "problem.memory-below-history": "{node} 的内存上限为 {limit_mib} MiB（{source}），而 {budget_mib} MiB 的预算（加上 --history {history_mib}MiB）需要 {needed_mib} MiB：请为节点增加内存，或用 `raftcoord budget set --memory SIZE` 降低预算",

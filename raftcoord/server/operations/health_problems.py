@@ -204,6 +204,11 @@ WARNINGS: Final = {
         " last advanced, so it counts their ages from a snapshot: ask the other nodes, or check"
         " again after health.max_step_age"
     ),
+    "transaction-ages-unknown": (
+        "a transaction may have been {state} for too long unnoticed; {node} does not know since"
+        " when, so it counts from a snapshot: see `raftcoord tx ls --state {state}`, or check again"
+        " after health.max_transaction_age"
+    ),
     "processor-short": (
         "{node} is short of processor time, and gets {percent} % of a core; that can also cause"
         " slow syncs and elections: reduce its load, or give it more processor time"

@@ -21,6 +21,7 @@ from raftcoord.server.operations.health.checks import (
     problems_of,
     saga_warnings,
     tolerated_failures,
+    transaction_warnings,
     warnings_of,
 )
 from raftcoord.server.operations.health_problems import report
@@ -50,6 +51,7 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
     status = context.status()
     warnings = access_warnings(context.auth, context.machine) + warnings_of(context.machine)
     warnings += saga_warnings(backlog.runs, status.id)
+    warnings += transaction_warnings(context, status.id)
     view: schemas.Cluster = {
         "cluster": status.cluster,
         "origin": status.origin or None,

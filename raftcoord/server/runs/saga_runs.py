@@ -79,8 +79,6 @@ class SagaRuns:
         self._times: dict[int, RunTimes] = {}
         self._served: dict[str, int] = {}
         self._complete_since = 0
-        self.snapshot_installed()
-        machine.run_notes = lambda: RunNotes(self._complete_since, self._times, self._served)
 
     # Notifications.
 
@@ -192,12 +190,15 @@ class SagaRuns:
         """Return the time of the last entry. A priority command leaves the clock behind it."""
         return self._machine.clock + min(self._clock_lag(), PRIORITY_GRACE)
 
-    def snapshot_installed(self) -> None:
+    def snapshot_installed(self, notes: RunNotes | None) -> None:
         """Continue the snapshot's notes. Without any, let the skipped changes count from now."""
-        notes = self._machine.take_loaded_notes()
         if notes is None:
-            notes = RunNotes(self._machine.clock, times={}, served=self._served)
-        self._complete_since, self._times, self._served = notes
+            notes = RunNotes(self._machine.clock, times={}, served=self._served, entered={})
+        self._complete_since, self._times, self._served, _ = notes
+
+    def notes(self, entered: dict[int, int]) -> RunNotes:
+        """Return the notes for a snapshot, together with `TransactionAges.entered`."""
+        return RunNotes(self._complete_since, self._times, self._served, entered)
 
     # Reads.
 

@@ -99,7 +99,7 @@ def test_refusal_is_unknown_if_the_node_has_not_counted_the_holders(cluster, cli
     order = Outcomes(x=[KeyboardInterrupt(), StepRefused()])
     with pytest.raises(KeyboardInterrupt):
         order.run(client, key="1")
-    cluster.do(lambda server: server.gateway.saga_runs.snapshot_installed())
+    cluster.do(lambda server: server.gateway.saga_runs.snapshot_installed(None))
     order.run(client, key="1")
     assert order.outcomes == ["x unknown"]
 

@@ -18,7 +18,7 @@ def notes(runs: int = 100, holders: int | None = None) -> RunNotes:
         number: RunTimes(["steps/order/"], 1, 2, 3, 4, deaths=5, holders=holders)
         for number in range(1, runs + 1)
     }
-    return RunNotes(complete_since=7, times=times, served={"steps/order/": 8})
+    return RunNotes(complete_since=7, times=times, served={"steps/order/": 8}, entered={1: 9})
 
 
 def with_a_run(level: int = RUN_NOTES) -> Machine:
@@ -84,10 +84,11 @@ def test_stored_form_is_frozen() -> None:
         is_locked_after_decision=True,
     )
     machine = with_a_run()
-    machine.run_notes = lambda: RunNotes(12, times={1: times}, served={"p": 13})
+    machine.run_notes = lambda: RunNotes(12, times={1: times}, served={"p": 13}, entered={1: 14})
     for frame in (
         ["run-notes", [["complete-since", 12]]],
         ["run-times", [[1, [["p"], 1, 2, 3, 4, 5, 6, None, 7, 8, 9, 10, 11, True]]]],
         ["served-sagas", [["p", 13]]],
+        ["transaction-times", [[1, 14]]],
     ):
         assert encode(frame) in packed(machine)

@@ -8,7 +8,7 @@ import pytest
 from raftcoord.commands import AcquireLock, BeginTransaction, RecordBackup, TransactionBounds
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway import handoff_ages
-from raftcoord.server.gateway.gateway import TransactionAges
+from raftcoord.server.gateway.transaction_ages import TransactionAges
 from raftcoord.server.operations.health.backlog import LISTED_HANDOFFS
 from tests.server.harness import Harness, served
 from tests.server.operations.helpers import samples, value
@@ -22,7 +22,7 @@ class Clock:
     def __init__(self, server: Harness) -> None:
         self.now = 0.0
         server.gateway.handoff_ages = handoff_ages.HandoffAges(server.machine, lambda: self.now)
-        server.gateway.ages = TransactionAges(server.machine, lambda: self.now)
+        server.gateway.ages = TransactionAges(server.machine, lambda: round(1000 * self.now))
 
 
 def configure(server: Harness, **fields: Any) -> None:
@@ -74,7 +74,8 @@ async def every_state_problem() -> list[str]:
         for key in ("steps/order/hangs", "steps/order/waits"):
             apply(server, BeginTransaction(("a",), DAY, decide="auto", key=key, ask="in_order"))
         apply(server, AcquireLock("steps/order/1", "worker", ttl=DAY))
-        server.node.advance(600_000)
+        apply(server, BeginTransaction(("a",), 1_000, "auto", votes={"a": "commit"}))
+        server.node.advance(3_600_000)
         found += await problems(server)
         server.node.append(b"")  # a snapshot has the time of its last entry
         server.gateway.resync()  # as after a snapshot without notes on runs

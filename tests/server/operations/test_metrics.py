@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftcoord.commands import BeginTransaction, KeyBounds
-from raftcoord.server.gateway.gateway import AGES_SLACK, TransactionAges
+from raftcoord.server.gateway.transaction_ages import SLACK, TransactionAges
 from raftcoord.server.operations.health import backlog
 from raftcoord.server.operations.telemetry import metrics
 from tests.machine.helpers import Driver
@@ -117,18 +117,16 @@ async def test_the_manual_dashboard_and_alerts_use_existing_metrics() -> None:
 @in_loop
 async def test_transaction_ages_are_reported_by_state() -> None:
     async with served() as server:
-        now = [100.0]
-        server.gateway.ages = TransactionAges(server.machine, lambda: now[0])
         begin = {"participants": ["db"], "timeout": 900}
         for _ in range(3):
             await server.post("/v1/transactions", begin)
-            now[0] += 10
+            server.node.advance(10_000)
         found = await samples(server)
         assert value(found, "raftcoord_transaction_age_seconds", state="open") == 30
         assert value(found, "raftcoord_transaction_age_seconds", state="committed") == 0
         await server.post("/v1/transactions/1/votes", {"participant": "db", "vote": "commit"})
         await server.post("/v1/transactions/1/commit")
-        now[0] += 5
+        server.node.advance(5_000)
         found = await samples(server)
         assert value(found, "raftcoord_transaction_age_seconds", state="open") == 25
         assert value(found, "raftcoord_transaction_age_seconds", state="committed") == 5
@@ -168,15 +166,13 @@ async def test_stuck_sagas_are_counted_in_steps(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_ages_of_finished_transactions_are_discarded() -> None:
-    driver, now = Driver(), 0.0
+    driver = Driver()
+    ages = TransactionAges(driver.machine, lambda: 0)
     driver.do(BeginTransaction(("db",), 900_000))
-    ages = TransactionAges(driver.machine, lambda: now)
-    now = 5.0
-    for number in range(3 * AGES_SLACK):
+    for number in range(3 * SLACK):
         ages.record(str(number))
-    now = 7.0
-    assert kept_entries(ages) <= AGES_SLACK + 1
-    assert ages.longest("open") == 2.0
+    assert kept_entries(ages) <= SLACK + 1
+    assert ages.entered[1] == driver.machine.clock
 
 
 @in_loop

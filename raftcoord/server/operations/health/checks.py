@@ -102,6 +102,16 @@ def saga_warnings(runs: StalledRuns, node: str) -> list[HealthProblem]:
     return [HealthProblem("run-ages-unknown", node=node, count=runs.uncertain)]
 
 
+def transaction_warnings(context: HealthSources, node: str) -> list[HealthProblem]:
+    """Return a warning for each state in which this node may overlook a stuck transaction."""
+    limit = context.health.max_transaction_age
+    return [
+        HealthProblem("transaction-ages-unknown", node=node, state=state)
+        for state in LISTED
+        if limit > 0 and context.gateway.ages.may_exceed(state, limit)
+    ]
+
+
 def problems(status: NodeStatus, alarms: Iterable[Alarm]) -> list[HealthProblem]:
     """Return the problems found in a node's status and the state machine's alarms."""
     found = list(_disk_problems(status))

@@ -1,0 +1,104 @@
+"""Time that transactions have spent in their current state, for metrics and problems.
+
+The replicated state has the begin of a tracked transaction, but not that of any other, and no time
+of a decision. This node therefore notes the cluster time at which it applies them. Snapshots carry
+these notes, so all nodes know the same ages; see `machine.run_notes`.
+
+A backup has no notes, and neither has a snapshot below feature level 10. The transactions in such a
+snapshot count from its time. Those ages are lower bounds; see `TransactionAges.may_exceed`.
+"""
+
+from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import Final
+
+from raftcoord.machine.machine import PRIORITY_GRACE, Machine
+from raftcoord.machine.run_notes import RunNotes
+from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
+
+SCANNED: Final = 100
+"""Transactions examined per state, oldest first; a stuck one is among them."""
+SLACK: Final = 1_000
+"""Timestamps kept in addition to those of unfinished transactions."""
+
+
+class TransactionAges:
+    """This node's notes on when transactions entered their states.
+
+    Args:
+        clock_lag: `Gateway.clock_lag`.
+
+    Attributes:
+        entered: by a transaction's id, the cluster time of its decision, or else of its begin.
+    """
+
+    def __init__(self, machine: Machine, clock_lag: Callable[[], int]) -> None:
+        self.entered: dict[int, int] = {}
+        self._machine = machine
+        self._clock_lag = clock_lag
+        self._complete_since = machine.clock
+        self._limit = SLACK
+
+    def record(self, key: str) -> None:
+        """Record that the last entry has begun or decided a transaction."""
+        # A priority command leaves the clock behind the time of its entry.
+        self.entered[int(key)] = self._machine.clock + min(self._clock_lag(), PRIORITY_GRACE)
+        if len(self.entered) > self._limit:
+            self._forget()
+
+    def snapshot_installed(self, notes: RunNotes | None) -> None:
+        """Continue the snapshot's notes. Without any, let its transactions count from now."""
+        self.entered = {} if notes is None else notes.entered
+        self._complete_since = self._machine.clock if notes is None else notes.complete_since
+
+    def longest(self, state: Selection) -> float:
+        """Return the most seconds that a transaction has been in `state`, or 0 if none is."""
+        number = self.oldest(state)
+        return 0.0 if number is None else self._age(number, state, self._complete_since)
+
+    def oldest(self, state: Selection) -> int | None:
+        """Return the transaction that has been in `state` the longest, or None if none is."""
+        return max(
+            self._scanned(state),
+            key=lambda number: self._age(number, state, self._complete_since),
+            default=None,
+        )
+
+    def may_exceed(self, state: Selection, seconds: float) -> bool:
+        """Return whether a transaction may be in `state` for longer, although `longest` is not."""
+        if self.longest(state) > seconds:
+            return False
+        for number in self._scanned(state):
+            tracked = self._machine.transactions.progress.table.get(number)
+            earliest = 0 if tracked is None else tracked.begun
+            if self._age(number, state, earliest) > seconds:
+                return True
+        return False
+
+    def _scanned(self, state: Selection) -> Iterator[int]:
+        return islice(self._machine.transactions.listed(state), SCANNED)
+
+    def _age(self, number: int, state: Selection, assumed: int) -> float:
+        """Return the seconds that a transaction has been in its state.
+
+        Args:
+            assumed: the cluster time at which it entered the state, if that is unknown.
+        """
+        progress = self._machine.transactions.progress
+        tracked = progress.table.get(number)
+        if tracked is not None and state == "open":
+            since = tracked.begun
+        else:
+            # A delay that the caller has asked for does not count.
+            since = max(self.entered.get(number, assumed), progress.delayed_until(number) or 0)
+        return max(self._machine.clock + self._clock_lag() - since, 0) / 1000
+
+    def _forget(self) -> None:
+        """Discard the timestamps of finished transactions."""
+        table = self._machine.transactions.table
+        entered, self.entered = self.entered, {}
+        for number, when in entered.items():
+            record = table.get(number)
+            if record is not None and selection_of(record) in LISTED:
+                self.entered[number] = when
+        self._limit = 2 * len(self.entered) + SLACK
