@@ -492,7 +492,7 @@ export default {
   "no-visible-workers": "Your rules show no worker. Others may be running.",
   "hidden-work": "Your rules can hide runs, the status of pollers, and workers without a version. To see all, you need “read locks”, “read transactions” and “read rings”.",
   "own-workers": "These are the workers of your identity. Others need the rule “read sessions”.",
-  "workers-text": "A process without a version is an older worker, or a program that calls work or run. It is listed only while it executes a run or has a poller.",
+  "workers-text": "A process without a version is a program that calls work or run. It is listed only while it executes a run or has a poller.",
 
   "session": "Session",
   "about": "Metadata",
