@@ -444,10 +444,8 @@ class LeaseManager:
             # A lease that has run out stays lost: its holders may have seen that.
             if lease.remaining() > 0 and sent >= lease.renewed_at:
                 lease.renewed(sent)
-                value = response.value if isinstance(response.value, dict) else {}
-                lease.revoke(value.get("revoked", ()))
-                if "term" in value:
-                    self._connection.nodes.term.report(value["term"])
+                lease.revoke(response.value.get("revoked", ()))
+                self._connection.nodes.term.report(response.value["term"])
                 self._connection.nodes.keep_standby()
             return True
         return False

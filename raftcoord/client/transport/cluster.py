@@ -155,7 +155,7 @@ class ClusterConnection:
             until: end of the retries (`clock.now`) if the caller has begun them; otherwise 0.
             wait: seconds for which the node may hold the request. A write then needs `once`.
             version: ring version that the change is conditional on.
-            if_absent: create the resource only if it does not exist; needs feature level 2.
+            if_absent: create the resource only if it does not exist.
             sent: the first attempt, if the fast path has already made it.
             traffic: the window in which the request queues. None sends it at once and sets no
                 deadline, for the upkeep of a session and for a caller that has its `admission`.

@@ -59,7 +59,7 @@ STATUS_RETRY_DELAY: Final = 0.05
 _UNKNOWN: Final = {"role": "unknown", "leader_http": None}
 """Placeholder status of a node that rate-limited the request; it is read again later."""
 _NO_STREAM: Final = (Malformed, MethodNotAllowed, NotFound)
-"""A node's errors if a proxy removed the handshake's headers, or if the node has no /v1/stream."""
+"""A node's errors if a proxy removed the handshake's headers, or changed its method or path."""
 _UNKNOWN_SIGNER: Final = frozenset((2, 18, 19, 20, 21))
 """OpenSSL's error codes for an unknown issuer (x509_vfy.h, X509_V_ERR_*)."""
 
