@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 
-from raftcoord.client.options import MemberFields
 from raftcoord.client.rings.cache import Listener, RingCache, check_hash
 from raftcoord.client.rings.ranges import Range, Ranges, subtract
 from raftcoord.client.rings.subscription import Subscription, Update
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.errors import UnknownRing
 from raftcoord.hashring.partitions import PartitionId, point_of
 
 
@@ -37,56 +35,25 @@ class Assignment(NamedTuple):
     partitions: Mapping[PartitionId, int]
 
 
-class Entry(NamedTuple):
-    """The state of a member's name in one version of its ring.
+class AssignmentReader:
+    """Reader of one member's assignments. Its requests raise as `ClusterConnection.request`.
 
-    Attributes:
-        version: 0 if the ring does not exist.
-        exists: whether the ring has a member of this name.
-        session: the member's session; None if it has none or does not exist.
-        fields: those of the `MemberFields` that the member has.
+    Args:
+        on_change: called whenever the result of `fetch` may have changed.
     """
 
-    version: int
-    exists: bool
-    session: int | None
-    fields: Mapping[str, Any]
-
-    @classmethod
-    def of(cls, version: int, member: Mapping[str, Any] | None) -> Entry:
-        """Return the entry for a member as the API lists it; None if the ring lacks it."""
-        if member is None:
-            return cls(version, False, None, {})
-        fields = {name: member[name] for name in MemberFields.__annotations__ if name in member}
-        return cls(version, True, member.get("session"), fields)
-
-
-class AssignmentReader:
-    """Reader of one member's assignments. Its requests raise as `ClusterConnection.request`."""
-
-    def __init__(self, connection: ClusterConnection, cache: RingCache, member: str) -> None:
-        self._connection = connection
+    def __init__(
+        self, connection: ClusterConnection, cache: RingCache, member: str, on_change: Listener
+    ) -> None:
         self._cache = cache
-        self._member = member
-        self._target = f"/v1/rings/{quote(cache.name, safe='')}"
-        target = f"{self._target}/members/{quote(member, safe='')}/watch"
+        target = f"/v1/rings/{quote(cache.name, safe='')}/members/{quote(member, safe='')}/watch"
         self._subscription = Subscription(connection, cache.name, target, self._apply)
-        self._on_change: Listener = lambda: None
+        self._on_change = on_change
         self._session: int | None = None
         self._assignment = Assignment(0, False, "md5", (), False, {})
 
-    async def start(self, version: int, on_change: Listener) -> None:
-        """Call `on_change` from now on whenever the result of `fetch` may have changed.
-
-        Args:
-            version: the ring's version after the member joined.
-        """
-        await self._cache.load()
-        await self._cache.catch_up(version)
-        self._on_change = on_change
-
-    async def stop(self) -> None:
-        """End the subscription. Safe to call without `start`, and twice."""
+    def stop(self) -> None:
+        """End the subscription, which begins with the first `fetch` or `refresh`."""
         self._subscription.close()
 
     async def refresh(self) -> None:
@@ -107,22 +74,6 @@ class AssignmentReader:
         # The member's callbacks may look up the new owners of the ranges that it loses.
         await self._cache.catch_up(assignment.version)
         return assignment
-
-    async def entry(self, version: int | None = None) -> Entry:
-        """Fetch the state of the member's name; never a cached one.
-
-        Args:
-            version: an earlier version of the ring; None for the current one.
-        """
-        query: dict[str, object] = {} if version is None else {"version": version}
-        query["member"] = self._member
-        target = f"{self._target}?{urlencode(query, quote_via=quote)}"
-        try:
-            ring = (await self._connection.request("GET", target)).value
-        except UnknownRing:
-            return Entry.of(0, None)
-        member = next((each for each in ring["members"] if each["id"] == self._member), None)
-        return Entry.of(ring["version"], member)
 
     def _apply(self, updates: list[Update]) -> None:
         latest, ranges = updates[-1], self._assignment.ranges

@@ -32,14 +32,7 @@ from raftcoord.shared.results import MemberState
 
 CATCH_UP_TIMEOUT: Final = 2.0
 """Seconds to wait for the update with a known change before subscribing anew."""
-_EMPTY_RING: Final[Mapping[str, Any]] = {
-    "version": 0,
-    "replicas": 1,
-    "members": [],
-    "hash": "md5",
-    "virtual_nodes": 1,
-    "handoff": False,
-}
+
 _log = logging.getLogger("raftcoord.client")
 
 
@@ -58,7 +51,6 @@ class RingSnapshot:
         former: RingSnapshot | None = None,
     ) -> None:
         self.version: int = value["version"]
-        self.handoff: bool = value["handoff"]
         self.members = members
         self._partitions: int | list[str] | None = value.get("partitions")
         self._replicas: int = value["replicas"]
@@ -189,11 +181,11 @@ class RingCache:
         return self.snapshot is not None and self.snapshot.version >= version
 
     async def poll(self) -> dict[str, Any]:
-        """Read the ring from the cluster. One that does not exist has version 0."""
+        """Read the ring from the cluster. One that does not exist has version 0 and no handoff."""
         try:
             return dict((await self._connection.request("GET", self._target)).value)
         except UnknownRing:
-            return dict(_EMPTY_RING)
+            return {"version": 0, "handoff": False}
 
     def _apply(self, updates: list[Update]) -> None:
         former, latest = self.snapshot, updates[-1]

@@ -134,7 +134,7 @@ class Membership:
             # `_follow` may be waiting for one slow task, while all others must end now.
             loop.call_soon_threadsafe(self._handover.tasks.update)
 
-        await self._stop_reader()
+        self._stop_reader()
         async with self._connection.deadlines.limit():
             lease = await self.leases.get(self._ttl, self)
         lease.transfer(self, self, ended)
@@ -143,19 +143,17 @@ class Membership:
         return lease
 
     async def _start_reader(self, version: int) -> AssignmentReader:
-        reader = AssignmentReader(self._connection, self._cache, self._member)
-        try:
-            await reader.start(version, self._changed.set)
-        except BaseException:
-            await reader.stop()
-            raise
+        """Create the reader once the local copy has the version in which the member joined."""
+        await self._cache.load()
+        await self._cache.catch_up(version)
+        reader = AssignmentReader(self._connection, self._cache, self._member, self._changed.set)
         self._reader = reader
         return reader
 
-    async def _stop_reader(self) -> None:
+    def _stop_reader(self) -> None:
         reader, self._reader = self._reader, None
         if reader is not None:
-            await reader.stop()
+            reader.stop()
 
     # Following.
 
@@ -393,7 +391,7 @@ class Membership:
             self._cancel_removal()
             self.has_stopped.set()
             self.leases.stop_renewing()
-            await self._stop_reader()
+            self._stop_reader()
             if self._lease is not None:
                 await self._withdraw(self._lease, is_revoked=is_revoked)
         except RaftcoordError as error:

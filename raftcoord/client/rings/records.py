@@ -13,10 +13,10 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
-from typing import Any
-from urllib.parse import quote
+from typing import Any, NamedTuple
+from urllib.parse import quote, urlencode
 
-from raftcoord.client.rings.assignments import AssignmentReader, Entry
+from raftcoord.client.options import MemberFields
 from raftcoord.client.rings.cache import RingCache
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.retries import Backoff
@@ -32,6 +32,30 @@ from raftcoord.errors import (
 Body = Mapping[str, Any]
 
 
+class Entry(NamedTuple):
+    """The state of a member's name in one version of its ring.
+
+    Attributes:
+        version: 0 if the ring does not exist.
+        exists: whether the ring has a member of this name.
+        session: the member's session; None if it has none or does not exist.
+        fields: those of the `MemberFields` that the member has.
+    """
+
+    version: int
+    exists: bool
+    session: int | None
+    fields: Mapping[str, Any]
+
+    @classmethod
+    def of(cls, version: int, member: Mapping[str, Any] | None) -> Entry:
+        """Return the entry for a member as the API lists it; None if the ring lacks it."""
+        if member is None:
+            return cls(version, False, None, {})
+        fields = {name: member[name] for name in MemberFields.__annotations__ if name in member}
+        return cls(version, True, member.get("session"), fields)
+
+
 class MemberRecord:
     """The cluster's record of one member.
 
@@ -44,17 +68,33 @@ class MemberRecord:
     def __init__(
         self, connection: ClusterConnection, cache: RingCache, member: str, fields: Body
     ) -> None:
-        self.read = AssignmentReader(connection, cache, member).entry
         self._connection = connection
         self._cache = cache
         self._member = member
-        self._path = f"/v1/rings/{quote(cache.name, safe='')}/members/{quote(member, safe='')}"
+        self._ring_path = f"/v1/rings/{quote(cache.name, safe='')}"
+        self._path = f"{self._ring_path}/members/{quote(member, safe='')}"
         self._latest = Entry(0, False, None, dict(fields))
 
     @property
     def is_draining(self) -> bool:
         """Whether the latest known state is `draining`."""
         return self._latest.fields.get("state") == "draining"
+
+    async def read(self, version: int | None = None) -> Entry:
+        """Fetch the state of the member's name; never a cached one.
+
+        Args:
+            version: an earlier version of the ring; None for the current one.
+        """
+        query: dict[str, object] = {} if version is None else {"version": version}
+        query["member"] = self._member
+        target = f"{self._ring_path}?{urlencode(query, quote_via=quote)}"
+        try:
+            ring = (await self._connection.request("GET", target)).value
+        except UnknownRing:
+            return Entry.of(0, None)
+        member = next((each for each in ring["members"] if each["id"] == self._member), None)
+        return Entry.of(ring["version"], member)
 
     def adopt_cached(self) -> None:
         """Adopt the changes of the member's fields that the local copy of the ring shows."""
