@@ -33,7 +33,12 @@ from raftcoord.cli.shared.prefixes import narrow, readable_prefixes
 from raftcoord.cli.transactions import saga_hooks, saga_runs
 from raftcoord.cli.transactions.lists import marked_entries, problems_of
 from raftcoord.client import Client
-from raftcoord.client.extensions import each_page, request, request_in_background, run_in_background
+from raftcoord.client.extensions import (
+    connection_in_background,
+    each_page,
+    request,
+    run_in_background,
+)
 from raftcoord.errors import (
     Forgotten,
     Malformed,
@@ -397,7 +402,7 @@ def _retry_matching(
 async def _retry_together(client: Client, numbers: list[int]) -> None:
     async def retry_one(number: int) -> None:
         with suppress(Forgotten):  # it has finished since it was listed
-            await request_in_background(client, "POST", f"{_PATH}/{number}/retry")
+            await connection_in_background(client).request("POST", f"{_PATH}/{number}/retry")
 
     await asyncio.gather(*map(retry_one, numbers))
 

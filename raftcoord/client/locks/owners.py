@@ -32,11 +32,14 @@ class OwnerNames:
     Args:
         name: name of the client, if it has one. Clients may share a name, so 64 random bits follow.
         host, process: host name and process id, which stand in for a missing name.
+
+    Attributes:
+        prefix: the start of all names, before their last slash. No other client has it.
     """
 
     def __init__(self, name: str | None, host: str, process: int) -> None:
         unnamed = f"{host}/{process}/{jitter.token_hex(4)}"
-        self._prefix = f"{name}/{jitter.token_hex(8)}" if name else unnamed
+        self.prefix = f"{name}/{jitter.token_hex(8)}" if name else unnamed
         self._numbers = itertools.count(1)
         self._local = threading.local()
         self._tasks: WeakKeyDictionary[asyncio.Task[Any], str] = WeakKeyDictionary()
@@ -44,14 +47,9 @@ class OwnerNames:
         self._in_generators: WeakValueDictionary[tuple[str, object], Hold]
         self._in_generators = WeakValueDictionary()
 
-    @property
-    def prefix(self) -> str:
-        """The start of all names, before their last slash. No other client has it."""
-        return self._prefix
-
     def unique_id(self) -> str:
         """Return a new unique string, such as the owner of a slot."""
-        return f"{self._prefix}:{next(self._numbers)}"
+        return f"{self.prefix}:{next(self._numbers)}"
 
     def caller(self, spec: LockSpec) -> Caller:
         """Return the running task, or else the current job or thread, as a caller of the locks."""
@@ -74,7 +72,7 @@ class OwnerNames:
 
     def new_name(self) -> str:
         """Return a name that no other owner has had."""
-        return f"{self._prefix}/{next(self._numbers)}"
+        return f"{self.prefix}/{next(self._numbers)}"
 
     def _generator_hold(self, stack: Stack, paths: list[str]) -> Hold | None:
         """Return a hold on one of the paths that began in a generator of this stack, or None."""
@@ -116,7 +114,7 @@ class OwnerNames:
 
     def task(self, name: str) -> asyncio.Task[Any] | None:
         """Return the task with this name, or None if it is gone or the name is a thread's."""
-        if not name.startswith(self._prefix):
+        if not name.startswith(self.prefix):
             return None
         return next((task for task, known in self._tasks.items() if known == name), None)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from raftcoord.hashring import position
@@ -60,6 +61,8 @@ _TYPES: Final[Mapping[str, type[Range]]] = {
 }
 Ranges = tuple[Range, ...]
 
+_first: Final = attrgetter("first")
+
 
 class RangeSet(Ranges):
     """Sorted ranges of one ring. `key in ranges` tests whether one of them contains the key."""
@@ -81,10 +84,6 @@ def find(ranges: Ranges, point: int) -> Range | None:
     """Return the range that contains a position, or None. `ranges` must be sorted."""
     at = bisect_right(ranges, point, key=_first)
     return ranges[at - 1] if at and point <= ranges[at - 1].last else None
-
-
-def _first(each: Range) -> int:
-    return each.first
 
 
 def subtract(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:

@@ -24,7 +24,6 @@ from raftcoord.client.transport.retries import (
     Backoff,
     is_node_specific,
     is_permanent,
-    is_timeout,
     requested_delay,
 )
 from raftcoord.client.transport.standby import PONG_TIMEOUT, Standby, member_urls
@@ -217,7 +216,8 @@ class Nodes:
             if not failures:
                 continue
             # Keep the earlier error if the last attempt merely ran out of time.
-            if self.connect_error is None or not all(map(is_timeout, failures.values())):
+            has_timed_out = all(isinstance(each, TimeoutError) for each in failures.values())
+            if self.connect_error is None or not has_timed_out:
                 self.connect_error = self._summary(failures)
             if now() >= until:
                 raise copy(self.connect_error)  # copied: each raise extends the traceback

@@ -75,10 +75,6 @@ def requested_delay(failure: Exception) -> float:
     return rest_wanted(failure) if isinstance(failure, RaftcoordError) else 0.0
 
 
-def is_timeout(failure: Exception) -> bool:
-    return isinstance(failure, TimeoutError)
-
-
 def is_permanent(failure: Exception) -> bool:
     """Return whether a node would reject another connection attempt in the same way."""
     return isinstance(failure, RaftcoordError) and not isinstance(

@@ -95,10 +95,10 @@ def new_name() -> str:
     return f"local-{secrets.token_hex(4)}"
 
 
-def write_whole(file: Path, text: str, mode: int = 0o600) -> None:
+def write_whole(file: Path, text: str) -> None:
     """Replace a file atomically and durably."""
     aside = file.with_name(file.name + ".new")
-    with open(aside, "w", encoding="utf-8", opener=lambda p, f: os.open(p, f, mode)) as out:
+    with open(aside, "w", encoding="utf-8", opener=lambda p, f: os.open(p, f, 0o600)) as out:
         out.write(text)
         out.flush()
         system.sync(out.fileno())

@@ -103,16 +103,10 @@ class ControlServer:
             writer.close()
 
 
-def call_supervisor(
-    places: ClusterLayout,
-    request: dict[str, Any],
-    say: Callable[[str], None] = print,
-    wait: float = 120,
-) -> Any:
-    """Send a request to the supervisor and return its result.
+def call_supervisor(places: ClusterLayout, request: dict[str, Any], wait: float = 120) -> Any:
+    """Send a request to the supervisor, print its progress lines, and return its result.
 
     Args:
-        say: called with each progress line.
         wait: timeout for each line, in seconds.
 
     Raises:
@@ -128,7 +122,7 @@ def call_supervisor(
                 for line in responses:
                     response = json.loads(line)
                     if "say" in response:
-                        say(response["say"])
+                        print(response["say"])
                         continue
                     if "error" in response:
                         raise ClusterError(response["error"])
