@@ -118,12 +118,6 @@ def _port(text: str) -> int:
     return int(text)
 
 
-def _count(text: str) -> int:
-    if not text.isdecimal() or not 1 <= int(text) <= MOST_NODES:
-        raise ValueError(f"{text!r} is not a number of nodes from 1 to {MOST_NODES}")
-    return int(text)
-
-
 def _integer(text: str) -> int:
     try:
         return int(text)
@@ -131,16 +125,21 @@ def _integer(text: str) -> int:
         raise ValueError(f"invalid int value: {text!r}") from None
 
 
-def _copies(text: str) -> int:
-    if not 1 <= _integer(text) <= MOST_COPIES:
-        raise ValueError(f"{text!r} is not a number of copies from 1 to {MOST_COPIES}")
-    return int(text)
+def _up_to(highest: int, what: str) -> Callable[[str], int]:
+    """Return a parser of the integers from 1 to `highest`. Its error calls one of them `what`."""
+
+    def parse(text: str) -> int:
+        with contextlib.suppress(ValueError):
+            if 1 <= int(text) <= highest:
+                return int(text)
+        raise ValueError(f"{text!r} is not {what} from 1 to {highest}")
+
+    return parse
 
 
-def _first_token(text: str) -> int:
-    if not 1 <= _integer(text) <= MAX_FIRST_TOKEN:
-        raise ValueError(f"{text!r} is not a token from 1 to {MAX_FIRST_TOKEN}")
-    return int(text)
+_count = _up_to(MOST_NODES, "a number of nodes")
+_copies = _up_to(MOST_COPIES, "a number of copies")
+_first_token = _up_to(MAX_FIRST_TOKEN, "a token")
 
 
 def _seconds(text: str) -> float:

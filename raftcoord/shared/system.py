@@ -159,6 +159,16 @@ def sync_data(descriptor: int) -> None:
         sync(descriptor)
 
 
+def sync_folder(folder: os.PathLike[str]) -> None:
+    """Make the renames in a folder durable, except on Windows, which cannot open a folder."""
+    if not WINDOWS:
+        descriptor = os.open(folder, os.O_RDONLY)
+        try:
+            sync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
 def preallocate(descriptor: int, size: int) -> None:
     """Reserve the first `size` bytes of a file. Raises OSError, with ENOSYS on macOS."""
     if not hasattr(os, "posix_fallocate"):

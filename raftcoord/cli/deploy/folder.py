@@ -20,9 +20,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from raftcoord.cli.deploy.addresses import refusal
-from raftcoord.cli.shared.posix import sync_folder
 from raftcoord.server.config.config import Config, load
 from raftcoord.shared import system
+from raftcoord.shared.system import sync_folder
 
 Files = dict[str, bytes]
 """The content of each file, by its path in a folder."""

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import click
 
-from raftcoord.cli.shared.posix import sync_folder
 from raftcoord.errors import ConfigInvalid
 from raftcoord.shared import system
+from raftcoord.shared.system import sync_folder
 
 Store = Callable[[bytes], None]
 

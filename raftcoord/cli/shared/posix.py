@@ -2,7 +2,6 @@
 
 import os
 import sys
-from pathlib import Path
 
 import click
 
@@ -29,13 +28,3 @@ def other_owner(path: str) -> str | None:
         return pwd.getpwuid(owner).pw_name
     except KeyError:
         return f"'#{owner}'"
-
-
-def sync_folder(folder: Path) -> None:
-    """Make the renames in a folder durable, except on Windows, which cannot open a folder."""
-    if not system.WINDOWS:
-        descriptor = os.open(folder, os.O_RDONLY)
-        try:
-            system.sync(descriptor)
-        finally:
-            os.close(descriptor)

@@ -20,9 +20,10 @@ from raftcoord.local.data.layout import (
 )
 from raftcoord.local.data.lock import acquire
 from raftcoord.local.data.settings import add_settings, read_settings
-from raftcoord.local.data.state import State, sync_folder, write_whole
+from raftcoord.local.data.state import State, write_whole
 from raftcoord.local.errors import ClusterError
 from raftcoord.local.processes import Identity
+from raftcoord.shared.system import sync_folder
 
 CONFIG = """\
 [node]

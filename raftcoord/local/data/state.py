@@ -103,12 +103,4 @@ def write_whole(file: Path, text: str) -> None:
         out.flush()
         system.sync(out.fileno())
     os.replace(aside, file)
-    sync_folder(file.parent)
-
-
-def sync_folder(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        system.sync(descriptor)
-    finally:
-        os.close(descriptor)
+    system.sync_folder(file.parent)
