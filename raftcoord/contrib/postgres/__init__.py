@@ -5,7 +5,7 @@
 - `keys`: the rows that make such a transaction safe to repeat.
 - `timeouts`: a transaction's timeout as a limit on its statements.
 - `blockers`: the prepared part behind which a statement has timed out.
-- `recovering`, `records`, `relay`, `databases`: recovery of the outbox and of old steps.
+- `records`, `relay`: recovery of the outbox and of old steps.
 - `schema`: the tables.
 - `copies`: which parts belong to a database, and which to a copy of it.
 """

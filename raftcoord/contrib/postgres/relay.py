@@ -11,8 +11,7 @@ import math
 from typing import Final
 
 from raftcoord.client import Client
-from raftcoord.contrib.postgres.databases import has_table, run_alone
-from raftcoord.contrib.postgres.drivers.psycopg3 import Connection, Psycopg, replicated
+from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg
 from raftcoord.contrib.postgres.schema import DURABLE
 from raftcoord.contrib.sql.delivery import REJECTIONS, reason
 from raftcoord.contrib.sql.operations import records
@@ -42,29 +41,35 @@ where key = any(%s)
 """
 
 
-def now_if_used(connection: Connection, table: str) -> float | None:
+def has_table(db: Psycopg, table: str) -> bool:
+    """Return whether one of the library's tables exists, and the role may delete its rows."""
+    query = "select has_table_privilege(to_regclass(%s), 'delete')"
+    return db.query_alone(query, f"raftcoord.{table}") == [(True,)]
+
+
+def now_if_used(db: Psycopg, table: str) -> float | None:
     """Return the database's time in seconds, or None if the table is missing or has no pages.
 
     Such a table needs no rights: SETUP also creates it if it is not used.
     """
     query = "select date_part('epoch', now()) where pg_relation_size(to_regclass(%s)) > 0"
-    rows = run_alone(connection, query, f"raftcoord.{table}")
+    rows = db.query_alone(query, f"raftcoord.{table}")
     return rows[0][0] if rows else None
 
 
-def deliver(client: Client, connection: Connection, *, rejected: bool = False) -> list[Sent]:
+def deliver(client: Client, db: Psycopg, *, rejected: bool = False) -> list[Sent]:
     """Pass the messages that are waiting now to the cluster, and return those that it accepted.
 
     Args:
         rejected: retry the rejected messages instead, until a whole batch is rejected again.
     """
-    start = now_if_used(connection, "outbox")
+    start = now_if_used(db, "outbox")
     sent: list[Sent] = []
     position = -math.inf
     while start is not None:
-        with replicated(connection), Psycopg(connection).explain_rights("outbox"):
-            rows = run_alone(connection, _CLAIM, rejected, position, start, BATCH, CLAIM)
-        accepted = _submit(client, connection, rows) if rows else []
+        with db.replicated(), db.explain_rights("outbox"):
+            rows = db.query_alone(_CLAIM, rejected, position, start, BATCH, CLAIM)
+        accepted = _submit(client, db, rows) if rows else []
         sent += accepted
         if len(rows) < BATCH or (rejected and not accepted):
             break
@@ -73,7 +78,7 @@ def deliver(client: Client, connection: Connection, *, rejected: bool = False) -
     return sent
 
 
-def _submit(client: Client, connection: Connection, rows: Rows) -> list[Sent]:
+def _submit(client: Client, db: Psycopg, rows: Rows) -> list[Sent]:
     """Submit claimed rows; delete the accepted ones and release the others."""
     sent = []
     remaining: dict[str, str | None] = {row[0]: None for row in rows}
@@ -89,22 +94,22 @@ def _submit(client: Client, connection: Connection, rows: Rows) -> list[Sent]:
                 del remaining[key]
     finally:
         accepted = [one.key for one in sent]
-        run_alone(connection, _SETTLE, accepted, json.dumps(remaining), list(remaining))
+        db.query_alone(_SETTLE, accepted, json.dumps(remaining), list(remaining))
     return sent
 
 
-def rejections(connection: Connection) -> dict[str, str]:
+def rejections(db: Psycopg) -> dict[str, str]:
     """Return the reasons for the oldest `BATCH` rejected rows of each table, by key."""
     found: dict[str, str] = {}
-    if has_table(connection, "outbox"):
+    if has_table(db, "outbox"):
         query = (
             f"select key, error from (select * from raftcoord.outbox where {_IS_REJECTED}"
             " order by due limit %s) rejected order by at, key limit %s"
         )
-        found.update(run_alone(connection, query, True, REJECTIONS_READ, BATCH))
-    if now_if_used(connection, "queue") is not None:
+        found.update(db.query_alone(query, True, REJECTIONS_READ, BATCH))
+    if now_if_used(db, "queue") is not None:
         query = (
             "select key, error from raftcoord.queue where error is not null order by at limit %s"
         )
-        found.update(run_alone(connection, query, BATCH))
+        found.update(db.query_alone(query, BATCH))
     return found

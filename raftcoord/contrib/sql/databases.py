@@ -11,7 +11,7 @@ from raftcoord.contrib.sql.orms.wrappers import async_unwrap, kind_of, unwrap
 from raftcoord.errors import Malformed
 
 _BLOCKING: Final = {
-    "psycopg.Connection": "postgres.recovering.RecoveringPsycopg",
+    "psycopg.Connection": "postgres.records.RecoveringPsycopg",
     "psycopg2.extensions.connection": "postgres.drivers.psycopg2.Psycopg2",
     "pymysql.connections.Connection": "mysql.drivers.PyMySql",
     "MySQLdb.connections.Connection": "mysql.drivers.MysqlClient",

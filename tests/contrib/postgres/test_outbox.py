@@ -10,7 +10,7 @@ from raftcoord.cli import main as cli
 from raftcoord.client import Client, Message, Unavailable
 from raftcoord.contrib import sql
 from raftcoord.contrib.postgres import relay
-from raftcoord.contrib.postgres.databases import NotReplicated
+from raftcoord.contrib.postgres.drivers.psycopg3 import NotReplicated
 from raftcoord.testing import MemoryCluster
 from tests.client.harness import listed_transactions
 from tests.cluster.harness import wait_for

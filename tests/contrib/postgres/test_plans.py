@@ -12,6 +12,7 @@ from psycopg import Connection
 from raftcoord.client import Client, Message
 from raftcoord.contrib import postgres, sql
 from raftcoord.contrib.postgres import relay
+from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg
 from raftcoord.contrib.sql import clean_up, recovery
 from raftcoord.contrib.sql.identity import prefix_of
 from raftcoord.testing import MemoryCluster
@@ -136,7 +137,7 @@ def test_a_drain_does_not_revisit_deleted_rows(
     with psycopg.connect(dsn) as backup:
         backup.execute("set transaction isolation level repeatable read; select 1")
         plans = record_plans(db)
-        assert len(relay.deliver(raftcoord_client, db)) == ROWS // 2
+        assert len(relay.deliver(raftcoord_client, Psycopg(db))) == ROWS // 2
     blocks = [
         scan["Shared Hit Blocks"] + scan["Shared Read Blocks"]
         for plan in plans

@@ -12,7 +12,7 @@ from psycopg.rows import dict_row
 from raftcoord.client import Client, Message, Misused
 from raftcoord.contrib import postgres, sql
 from raftcoord.contrib.postgres import schema
-from raftcoord.contrib.postgres.databases import NotReplicated
+from raftcoord.contrib.postgres.drivers.psycopg3 import NotReplicated
 from raftcoord.testing import MemoryCluster
 from tests.contrib.harness.helpers import absent_standby
 from tests.contrib.harness.servers import Server

@@ -6,7 +6,6 @@ from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
-    AbstractContextManager,
     AsyncExitStack,
     asynccontextmanager,
     contextmanager,
@@ -23,7 +22,7 @@ from raftcoord.client.work.adapters import resolve
 from raftcoord.contrib.postgres.drivers.base import REPLICATION_WAIT, AsyncPostgres, Postgres
 from raftcoord.contrib.postgres.parts import PostgresParts
 from raftcoord.contrib.postgres.preparing import Preparing, own_settings
-from raftcoord.contrib.sql.blocking import awaitable
+from raftcoord.contrib.sql.blocking import awaitable, complete
 from raftcoord.contrib.sql.operations.driver import Rows
 from raftcoord.contrib.sql.operations.parts import Parts
 from raftcoord.errors import TransactionDecided
@@ -47,40 +46,6 @@ class _Text(TextLoader):
         return text if isinstance(text, str) else text.decode("utf-8", "surrogateescape")
 
 
-def run(connection: Connection, query: Query, *values: object) -> psycopg.Cursor[tuple[Any, ...]]:
-    """Execute one of the library's own statements, whatever the connection's user has configured.
-
-    Rows are tuples and texts are `str`. The statement is never prepared on the server: behind
-    PgBouncer in transaction mode, the next execution may reach another server connection.
-    """
-    cursor = psycopg.Cursor(connection, row_factory=tuple_row)
-    cursor.adapters.register_loader("text", _Text)
-    return cursor.execute(query, values or None, prepare=False)
-
-
-@contextmanager
-def replicated(connection: psycopg.BaseConnection[Any]) -> Iterator[None]:
-    """Raise NotReplicated if the server cancels a wait for synchronous replication in the block.
-
-    PostgreSQL reports that as a warning of a successful statement, after pg_cancel_backend() or,
-    for COMMIT PREPARED, after `statement_timeout`. The transaction must therefore evaluate
-    `schema.SHOW_WARNINGS`.
-    """
-    warnings = []
-
-    def on_notice(diagnostic: errors.Diagnostic) -> None:
-        if diagnostic.source_function == REPLICATION_WAIT:
-            warnings.append(diagnostic.message_primary)
-
-    connection.add_notice_handler(on_notice)
-    try:
-        yield
-    finally:
-        connection.remove_notice_handler(on_notice)
-    if warnings:
-        raise NotReplicated(f"{connection.info.dbname}: {warnings[0]}")
-
-
 class _Common(Postgres, Preparing):
     """What both kinds of connection share. Their methods have the same names."""
 
@@ -89,7 +54,12 @@ class _Common(Postgres, Preparing):
 
     @abstractmethod
     async def _execute(self, query: Query, *values: object) -> Any:
-        """Execute a statement as the function `run` does, and return its cursor."""
+        """Execute one of the library's own statements, and return its cursor.
+
+        Whatever the connection's user has configured, rows are tuples and texts are `str`. The
+        statement is never prepared on the server: behind PgBouncer in transaction mode, the next
+        execution may reach another server connection.
+        """
 
     async def run(self, query: LiteralString, *values: object) -> Rows:
         cursor = await self._execute(query, *values)
@@ -117,8 +87,27 @@ class _Common(Postgres, Preparing):
     def names(self) -> tuple[str, str]:
         return self.connection.info.user, self.connection.info.dbname
 
-    def replicated(self) -> AbstractContextManager[None]:
-        return replicated(self.connection)
+    @contextmanager
+    def replicated(self) -> Iterator[None]:
+        """Raise NotReplicated if the server cancels a wait for a standby in the block.
+
+        PostgreSQL reports that as a warning of a successful statement, after pg_cancel_backend()
+        or, for COMMIT PREPARED, after `statement_timeout`. The transaction must therefore evaluate
+        `schema.SHOW_WARNINGS`.
+        """
+        warnings = []
+
+        def on_notice(diagnostic: errors.Diagnostic) -> None:
+            if diagnostic.source_function == REPLICATION_WAIT:
+                warnings.append(diagnostic.message_primary)
+
+        self.connection.add_notice_handler(on_notice)
+        try:
+            yield
+        finally:
+            self.connection.remove_notice_handler(on_notice)
+        if warnings:
+            raise NotReplicated(f"{self.connection.info.dbname}: {warnings[0]}")
 
     def parts(self) -> Parts:
         return PostgresParts(self)
@@ -166,7 +155,13 @@ class Psycopg(_Common):
     connection: Connection
 
     async def _execute(self, query: Query, *values: object) -> Any:
-        return run(self.connection, query, *values)
+        cursor = psycopg.Cursor(self.connection, row_factory=tuple_row)
+        cursor.adapters.register_loader("text", _Text)
+        return cursor.execute(query, values or None, prepare=False)
+
+    def query_alone(self, query: LiteralString, *values: object) -> Rows:
+        """Return the rows of `run_alone`, for recovery, which is not a coroutine."""
+        return complete(self.run_alone(query, *values))
 
     def transaction(self) -> AbstractAsyncContextManager[object]:
         return awaitable(self.connection.transaction())

@@ -11,7 +11,7 @@ from psycopg.adapt import Loader
 from sqlalchemy.orm import Session
 
 from raftcoord.client import Client, Misused
-from raftcoord.contrib.postgres.databases import NotReplicated
+from raftcoord.contrib.postgres.drivers.psycopg3 import NotReplicated
 from raftcoord.contrib.sql import branch, recover, transaction
 from raftcoord.contrib.sql.identity import gid_of, prefix_of
 from raftcoord.errors import Malformed
