@@ -15,7 +15,7 @@ import pytest
 from raftcoord.client import GuardFailed, LockLost, LockTimeout, OutcomeUnknown, Unavailable
 from raftcoord.client.locks.grants import BaseLock
 from raftcoord.contrib import sql
-from raftcoord.contrib.postgres.drivers.base import Postgres
+from raftcoord.contrib.postgres.sessions import Postgres
 
 RECIPE = os.environ["RECIPE"]
 PIECES = 100

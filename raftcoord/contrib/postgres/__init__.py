@@ -1,6 +1,7 @@
 """PostgreSQL's operations for `raftcoord.contrib.sql`.
 
-- `drivers`: psycopg, psycopg2 and asyncpg, with the operations of steps, the outbox and fences.
+- `drivers`: psycopg, psycopg2 and asyncpg.
+- `sessions`: the operations of steps, the outbox and fences, which are the same SQL for each.
 - `preparing`, `parts`, `branches`: two-phase commit, by `PREPARE TRANSACTION`.
 - `keys`: the rows that make such a transaction safe to repeat.
 - `timeouts`: a transaction's timeout as a limit on its statements.

@@ -7,15 +7,15 @@ from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
-    AbstractContextManager,
     AsyncExitStack,
     contextmanager,
 )
 from typing import Any, Final, Literal, LiteralString
 
 from raftcoord.contrib.postgres import timeouts
+from raftcoord.contrib.postgres.sessions import Postgres
 from raftcoord.contrib.sql.blocking import scope
-from raftcoord.contrib.sql.operations.driver import Driver, Rows
+from raftcoord.contrib.sql.operations.driver import Rows
 from raftcoord.contrib.stalls import warn_if_blocked
 
 # Queues grow and shrink faster than their statistics, so the planner would often scan or sort a
@@ -43,36 +43,16 @@ def own_settings() -> LiteralString:
     return f"{_ALONE}; select {timeouts.lower('lock_timeout', LOCK_TIMEOUT)}"
 
 
-class Preparing(Driver):
+class Preparing(Postgres):
     """A connection of psycopg 3 or asyncpg."""
-
-    @abstractmethod
-    async def run(self, query: LiteralString, *values: object) -> Rows:
-        """Execute a statement with `%s` for each value. Without values, rows may be omitted."""
 
     async def fetch(self, query: LiteralString, *values: object) -> Rows:
         """Execute a single statement like `run`, and return its rows."""
         return await self.run(query, *values)
 
-    @abstractmethod
-    def in_transaction(self) -> bool:
-        """Return whether the server has an open transaction on the connection."""
-
     def is_in_failed_transaction(self) -> bool:
         """Return whether the driver knows that a statement of the transaction has failed."""
         return False
-
-    @abstractmethod
-    def check_idle(self) -> None:
-        """Raise Misused, with advice, unless the connection can begin a transaction that writes."""
-
-    @abstractmethod
-    def names(self) -> tuple[str, str]:
-        """Return the role and the database, for messages."""
-
-    @abstractmethod
-    def explain_rights(self, table: str) -> AbstractContextManager[None]:
-        """Raise Misused, with advice, if the role may not create or use the table in the block."""
 
     @abstractmethod
     async def begin_part(self, gid: str) -> None:

@@ -5,9 +5,9 @@ from contextlib import AbstractContextManager, asynccontextmanager, contextmanag
 from importlib import import_module
 from typing import Any, Final, Literal, LiteralString
 
-from raftcoord.contrib.postgres.drivers.base import REPLICATION_WAIT, AsyncPostgres
 from raftcoord.contrib.postgres.parts import PostgresParts
 from raftcoord.contrib.postgres.preparing import Preparing
+from raftcoord.contrib.postgres.sessions import REPLICATION_WAIT, AsyncPostgres
 from raftcoord.contrib.sql.operations.driver import Rows
 from raftcoord.contrib.sql.operations.parts import Parts
 

@@ -5,7 +5,7 @@ from contextlib import AbstractAsyncContextManager, contextmanager
 from importlib import import_module
 from typing import Any, LiteralString
 
-from raftcoord.contrib.postgres.drivers.base import Postgres
+from raftcoord.contrib.postgres.sessions import Postgres
 from raftcoord.contrib.sql.blocking import awaitable
 from raftcoord.contrib.sql.operations.driver import Barrier, Rows
 from raftcoord.contrib.sql.operations.orm import Orm

@@ -19,9 +19,9 @@ from psycopg.rows import tuple_row
 from psycopg.types.string import TextLoader
 
 from raftcoord.client.work.adapters import resolve
-from raftcoord.contrib.postgres.drivers.base import REPLICATION_WAIT, AsyncPostgres, Postgres
 from raftcoord.contrib.postgres.parts import PostgresParts
 from raftcoord.contrib.postgres.preparing import Preparing, own_settings
+from raftcoord.contrib.postgres.sessions import REPLICATION_WAIT, AsyncPostgres
 from raftcoord.contrib.sql.blocking import awaitable, complete
 from raftcoord.contrib.sql.operations.driver import Rows
 from raftcoord.contrib.sql.operations.parts import Parts
@@ -46,7 +46,7 @@ class _Text(TextLoader):
         return text if isinstance(text, str) else text.decode("utf-8", "surrogateescape")
 
 
-class _Common(Postgres, Preparing):
+class _Common(Preparing):
     """What both kinds of connection share. Their methods have the same names."""
 
     connection: Connection | psycopg.AsyncConnection[Any]

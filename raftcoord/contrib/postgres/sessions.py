@@ -91,7 +91,7 @@ class Postgres(Driver):
 
     @abstractmethod
     async def run(self, query: LiteralString, *values: object) -> Rows:
-        """Execute a statement with `%s` for each value, and return its rows as tuples."""
+        """Execute a statement with `%s` for each value. Without values, rows may be omitted."""
 
     async def has_rows(self, query: LiteralString) -> bool:
         """Execute a SELECT without values in one round trip, and return whether it has rows."""
