@@ -91,24 +91,18 @@ class _Lock(NamedTuple):
         return self.relation is not None and re.search(quoted, context) is not None
 
 
-def _explain(error: BaseException, locks: Rows) -> str | None:
+async def search(db: Session, error: BaseException) -> str | None:
     """Return the cause of a timeout with its remedy, or None if no part is to blame.
 
-    Args:
-        locks: the rows of `_LOCKS`.
+    A failure of the search also gives None, and aborts the transaction.
     """
-    context = _context_of(error)
-    for lock in map(_Lock._make, locks):
-        if lock.explains(context):
-            return f"{_REMEDY}: {lock.gid} has held locks in {lock.database} for {lock.age:.0f} s"
-    return None
-
-
-async def search(db: Session, error: BaseException) -> str | None:
-    """Read the locks, and explain a timeout. A failure gives None, and aborts the transaction."""
     with suppress(Exception):
         await db.run(_LIMIT_SEARCH)
-        return _explain(error, await db.run(_LOCKS, MIN_AGE))
+        context = _context_of(error)
+        for lock in map(_Lock._make, await db.run(_LOCKS, MIN_AGE)):
+            if lock.explains(context):
+                cause = f"{lock.gid} has held locks in {lock.database} for {lock.age:.0f} s"
+                return f"{_REMEDY}: {cause}"
     return None
 
 

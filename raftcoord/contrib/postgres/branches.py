@@ -8,7 +8,6 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import timedelta
 from typing import Final
 
 from raftcoord.client import Misused
@@ -218,13 +217,3 @@ async def marked(db: Preparing, gids: Iterable[str]) -> set[str]:
     """Return which of these parts have committed."""
     query = "select gid from raftcoord.branches where gid = any(%s)"
     return {gid for (gid,) in await db.run_alone(query, list(gids))}
-
-
-async def prepared(db: Preparing, prefix: str, older_than: timedelta | None = None) -> list[str]:
-    """Return the prepared parts in this database with this prefix, oldest first."""
-    query = (
-        "select gid from pg_prepared_xacts where database = current_database()"
-        " and starts_with(gid, %s) and (prepared > now() - %s::interval) is not true"
-        " order by prepared"
-    )
-    return [gid for (gid,) in await db.run_alone(query, prefix, older_than)]

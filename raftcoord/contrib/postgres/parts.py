@@ -98,7 +98,12 @@ class PostgresParts(Parts):
             raise taken(gid)
 
     async def prepared(self, prefix: str, older_than: timedelta | None = None) -> list[str]:
-        return await branches.prepared(self._db, prefix, older_than)
+        query = (
+            "select gid from pg_prepared_xacts where database = current_database()"
+            " and starts_with(gid, %s) and (prepared > now() - %s::interval) is not true"
+            " order by prepared"
+        )
+        return [gid for (gid,) in await self._db.run_alone(query, prefix, older_than)]
 
     async def commit(self, gid: str) -> None:
         with _explain_unfinished():

@@ -43,9 +43,10 @@ from raftcoord.contrib.sql.recovery import Part, recover
 from raftcoord.contrib.sql.responses import StepResponse
 from raftcoord.contrib.sql.steps import Step, async_step, step
 from raftcoord.contrib.sql.tables import async_setup, setup, setup_statements
-from raftcoord.contrib.sql.transactions import Begun, async_transaction, branch, transaction
+from raftcoord.contrib.sql.transactions import async_transaction, branch, transaction
 from raftcoord.contrib.sql.two_phase.failures import TryAgain
 from raftcoord.contrib.sql.two_phase.keys import AlreadyCommitted
+from raftcoord.contrib.sql.two_phase.stages import Begun
 from raftcoord.errors import KeyReused
 
 __all__ = [

@@ -41,11 +41,6 @@ def gid_of(prefix: str, number: int, participant: str) -> str:
     return f"{prefix}{number}:{participant}"
 
 
-def is_of_cluster(gid: str, name: str) -> bool:
-    """Return whether a part belongs to any cluster with this name."""
-    return cluster_in(gid) == name
-
-
 def cluster_in(gid: str) -> str:
     """Return the cluster's name from the name of a part, or from its prefix."""
     return gid.split(":")[1].rpartition("-")[0]

@@ -79,7 +79,7 @@ def send(
             aborted: roll it back, and retry it.
     """
     row = _message(_new_key(prefix), urls, meta, order, options)
-    return _add(connection, row, twin="async_send")
+    return complete(_insert(databases.blocking(connection, twin="async_send"), row))
 
 
 async def async_send(
@@ -98,7 +98,7 @@ async def async_send(
         urls, meta, order, prefix, **options: as for `send`.
     """
     row = _message(_new_key(prefix), urls, meta, order, options)
-    return await _async_add(connection, row, twin="send")
+    return await _insert(await databases.asynchronous(connection, twin="send"), row)
 
 
 def saga(
@@ -150,7 +150,7 @@ def saga(
     """
     given = {"timeout": timeout, "retention": retention, **options}
     row = _saga(urls, meta=meta, key=key, order=order, prefix=prefix, options=given)
-    return _add(connection, row, twin="async_saga")
+    return complete(_insert(databases.blocking(connection, twin="async_saga"), row))
 
 
 async def async_saga(
@@ -168,15 +168,7 @@ async def async_saga(
     """Add a saga like `saga`, on a connection as for `async_send`."""
     given = {"timeout": timeout, "retention": retention, **options}
     row = _saga(urls, meta=meta, key=key, order=order, prefix=prefix, options=given)
-    return await _async_add(connection, row, twin="saga")
-
-
-def _add(connection: Any, row: Outgoing, *, twin: str) -> str:
-    return complete(_insert(databases.blocking(connection, twin=twin), row))
-
-
-async def _async_add(connection: Any, row: Outgoing, *, twin: str) -> str:
-    return await _insert(await databases.asynchronous(connection, twin=twin), row)
+    return await _insert(await databases.asynchronous(connection, twin="saga"), row)
 
 
 async def _insert(db: Driver, row: Outgoing) -> str:

@@ -17,7 +17,7 @@ from raftcoord.client.extensions import request
 from raftcoord.client.options import Duration
 from raftcoord.contrib.sql import clean_up, databases, delivery
 from raftcoord.contrib.sql.blocking import complete, entered
-from raftcoord.contrib.sql.identity import PREFIX, gid_of, is_of_cluster, prefix_of
+from raftcoord.contrib.sql.identity import PREFIX, cluster_in, gid_of, prefix_of
 from raftcoord.contrib.sql.operations.parts import (
     Damaged,
     Location,
@@ -127,11 +127,6 @@ def recover(
     if recovery.refusal is not None:
         raise recovery.refusal
     return found
-
-
-def deliver(client: Client, connection: Any, wait: float) -> list[Part]:
-    """Pass new messages and sagas to the cluster, between runs of `recover` on this connection."""
-    return Recovery(client, connection).deliver(wait)
 
 
 def rejections(connection: Any) -> dict[str, str]:
@@ -249,7 +244,7 @@ async def _former_parts(parts: Parts, prefix: str, status: dict[str, Any]) -> li
     found = []
     for cluster, (outcome, age) in searches.items():
         for gid in await parts.prepared(f"{PREFIX}{cluster}-", age):
-            if is_of_cluster(gid, cluster) and not gid.startswith(prefix):
+            if cluster_in(gid) == cluster and not gid.startswith(prefix):
                 _, _, number, participant = gid.split(":", 3)
                 found.append(Part(gid, int(number), participant, outcome))
     return found

@@ -12,14 +12,11 @@ from raftcoord.client.guards import Guard
 from raftcoord.client.options import TTL, Duration
 from raftcoord.contrib.sql.blocking import entered
 from raftcoord.contrib.sql.databases import asynchronous, blocking
-from raftcoord.contrib.sql.operations.parts import Damaged
 from raftcoord.contrib.sql.two_phase import joined, whole
 from raftcoord.contrib.sql.two_phase.failures import Failures
 from raftcoord.contrib.sql.two_phase.keys import Key
 from raftcoord.contrib.sql.two_phase.stages import TIMEOUT, Begun
 from raftcoord.shared import arguments
-
-__all__ = ["TIMEOUT", "Begun", "Damaged", "async_transaction", "branch", "transaction"]
 
 
 def _reject_client(client: object, kind: type, remedy: str) -> None:

@@ -163,7 +163,7 @@ def test_a_backlog_in_one_order_is_read_in_batches_and_then_left_alone(
 
     def rows_read() -> list[int]:
         plans.clear()
-        recovery.deliver(raftcoord_client, db, 0)
+        recovery.Recovery(raftcoord_client, db).deliver(0)
         return [
             scan["Actual Loops"] * (scan["Actual Rows"] + scan.get("Rows Removed by Filter", 0))
             for plan in plans

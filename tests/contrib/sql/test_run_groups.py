@@ -48,7 +48,7 @@ def test_rows_of_a_backlog_share_log_entries(raftcoord_cluster, backlog, has_ord
         sql.saga(backlog.db, backlog.saga, meta={"n": number}, order=order)
     backlog.db.commit()
     before = log_entries(raftcoord_cluster)
-    parts = recovery.deliver(backlog.client, backlog.db, 0)
+    parts = recovery.Recovery(backlog.client, backlog.db).deliver(0)
     assert log_entries(raftcoord_cluster) - before <= 200 * 0.05
     assert [part.outcome for part in parts] == ["sent"] * 200
     ids = [part.transaction for part in parts]
