@@ -37,7 +37,7 @@ from raftcoord.cli.shared.common import (
     tls_options,
     warn,
 )
-from raftcoord.cli.shared.posix import require_posix
+from raftcoord.cli.shared.posix import require_posix, sync_folder
 from raftcoord.client import Client
 from raftcoord.client.errors import Unavailable, require_cluster
 from raftcoord.client.extensions import request
@@ -167,7 +167,7 @@ def _save_to_file(
     try:
         saved = _from_any(urls, ca, temporary, max_age)
         replacing.replace(file, temporary)
-        _sync_folder(file.parent)
+        sync_folder(file.parent)
     finally:
         temporary.unlink(missing_ok=True)
     return saved
@@ -416,7 +416,3 @@ async def _store(answer: aiohttp.ClientResponse, file: Path, max_age: float | No
 def _private(file: Path) -> BinaryIO:
     """Create a file that only its owner can read, like the nodes' data files."""
     return open(file, "wb", opener=lambda path, flags: os.open(path, flags, 0o600))
-
-
-def _sync_folder(folder: Path) -> None:
-    RealEnvironment().disk.sync_dir(str(folder))

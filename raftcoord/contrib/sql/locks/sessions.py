@@ -13,7 +13,7 @@ from typing import Any
 
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.orms import alchemy
-from raftcoord.contrib.sql.orms.wrappers import is_async, is_session
+from raftcoord.contrib.sql.orms.wrappers import is_async, is_session, plain_session
 from raftcoord.contrib.sql.sources import Source
 
 
@@ -23,7 +23,7 @@ async def ended(source: Source, connection: Any) -> AsyncIterator[None]:
     if not is_session(connection):
         yield
         return
-    session = _blocking(connection)
+    session = plain_session(connection)
     was_idle = not session.in_transaction()
     try:
         yield
@@ -38,7 +38,7 @@ async def ended(source: Source, connection: Any) -> AsyncIterator[None]:
 async def before_commit(connection: Any) -> None:
     """Run a session's `before_commit` listeners, while their work can still join the block's."""
     if is_session(connection):
-        session = _blocking(connection)
+        session = plain_session(connection)
         listeners = partial(session.dispatch.before_commit, session)
         await alchemy.call(listeners, is_async=is_async(connection))
 
@@ -55,9 +55,3 @@ def _commit(session: Any) -> None:
         raise
     finally:
         session.dispatch.before_commit = listeners
-
-
-def _blocking(connection: Any) -> Any:
-    """Return the `Session` behind a scoped or an asynchronous one."""
-    session = connection() if callable(connection) else connection
-    return getattr(session, "sync_session", session)

@@ -31,6 +31,12 @@ def is_async(connection: Any) -> bool:
     return any(map(inspect.iscoroutinefunction, methods))
 
 
+def plain_session(connection: Any) -> Any:
+    """Return the `Session` behind a scoped or an asynchronous one."""
+    session = connection() if callable(connection) else connection
+    return getattr(session, "sync_session", session)
+
+
 def kind_of(connection: object) -> str:
     """Return the name of a connection's class, for messages."""
     return f"{type(connection).__module__}.{type(connection).__name__}"
@@ -84,8 +90,7 @@ def _connect(connection: Any) -> None:
         if (wrapper := getattr(connection, "sync_connection", connection)) is not None:
             endings.end_if_spent(wrapper, {wrapper})
         return
-    session = connection() if callable(connection) else connection  # a scoped session
-    session = getattr(session, "sync_session", session)
+    session = plain_session(connection)
     endings.end_if_spent(session, alchemy_private.acquired_by(session))
     with _explain_unbound(session):
         begin_hooks.connect(session)
