@@ -41,7 +41,7 @@ class Branch(parts.Branch):
 
     log = log
 
-    def __init__(self, db: Preparing, gid: str, expires_in: float = 0.0) -> None:
+    def __init__(self, db: Preparing, gid: str, expires_in: float) -> None:
         self.gid = gid
         self._db = db
         self._expires_in = expires_in

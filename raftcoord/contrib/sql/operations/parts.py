@@ -151,9 +151,9 @@ class Branch(ABC):
         """Whether a statement is known to have failed in this part."""
         return False
 
+    @abstractmethod
     async def explain(self, timeout: BaseException) -> str | None:
         """Return the cause of a timeout, if one is found. Afterwards, the part can only abort."""
-        return None
 
 
 class Parts(ABC):

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import json
 from abc import abstractmethod
-from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, contextmanager
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import ClassVar, Final
 
 from raftcoord.client import Misused
@@ -94,10 +94,9 @@ class Portable(Driver):
     def is_missing_table(self, error: BaseException) -> bool:
         """Return whether a statement has failed because its table does not exist."""
 
-    @contextmanager
-    def explaining(self) -> Iterator[None]:
+    @abstractmethod
+    def explaining(self) -> AbstractContextManager[None]:
         """Add advice to the errors of the library's statements in the block."""
-        yield
 
     @scope
     async def writing(self) -> AsyncIterator[None]:
