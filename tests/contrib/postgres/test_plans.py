@@ -12,6 +12,7 @@ from psycopg import Connection
 from raftcoord.client import Client, Message
 from raftcoord.contrib import postgres, sql
 from raftcoord.contrib.postgres import relay
+from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg
 from raftcoord.contrib.sql import clean_up, recovery
 from raftcoord.contrib.sql.identity import prefix_of
 from raftcoord.testing import MemoryCluster
@@ -136,7 +137,7 @@ def test_a_drain_does_not_revisit_deleted_rows(
     with psycopg.connect(dsn) as backup:
         backup.execute("set transaction isolation level repeatable read; select 1")
         plans = record_plans(db)
-        assert len(relay.deliver(raftcoord_client, db)) == ROWS // 2
+        assert len(relay.deliver(raftcoord_client, Psycopg(db))) == ROWS // 2
     blocks = [
         scan["Shared Hit Blocks"] + scan["Shared Read Blocks"]
         for plan in plans
@@ -162,7 +163,7 @@ def test_a_backlog_in_one_order_is_read_in_batches_and_then_left_alone(
 
     def rows_read() -> list[int]:
         plans.clear()
-        recovery.deliver(raftcoord_client, db, 0)
+        recovery.Recovery(raftcoord_client, db).deliver(0)
         return [
             scan["Actual Loops"] * (scan["Actual Rows"] + scan.get("Rows Removed by Filter", 0))
             for plan in plans
