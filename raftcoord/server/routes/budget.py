@@ -9,7 +9,6 @@ from msgspec import defstruct
 from raftcoord.commands import BudgetBounds, BudgetSet, Command, Need, SetBudget
 from raftcoord.errors import Malformed
 from raftcoord.machine.budget import HISTORY, MEMORY, NAMES
-from raftcoord.machine.machine import Machine
 from raftcoord.machine.requests.lanes import lane_owner
 from raftcoord.server.context import (
     AppContext,
@@ -27,15 +26,13 @@ from raftcoord.server.operations.health_problems import report
 from raftcoord.server.routes import declare
 from raftcoord.server.schemas import budget as schemas
 from raftcoord.shared.inputs import parse_size
-from raftcoord.shared.kinds import LIMITS, Kind
+from raftcoord.shared.kinds import LIMITS
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import Fields
 from raftcoord.validation.meanings import means
 
 _DEFAULT: Final = "default"
 _SIZES: Final = "1 MiB to 1 TiB, in bytes or with a unit such as 2GiB or 300MB; none; default"
-_NAMED_OWNERS: Final[dict[str, Kind]] = {"slots": "once", "rings": "rings"}
-"""Resource kind of a feature's owners, unless the budget counts identities."""
 _LISTED_IDENTITIES: Final = 10
 
 
@@ -92,7 +89,8 @@ async def get_budget(context: AppContext, request: Request, params: ReadQuery) -
         owner: schemas.LargestOwner | None = None
         if usage.name in largest:
             name, used = largest[usage.name]
-            is_visible = _may_see(context.machine, caller, usage.name, name)
+            is_own = name == lane_owner(caller)
+            is_visible = is_own or may_name(context.machine.access, caller, name)
             owner = {"name": name if is_visible else None, "used": used}
         return {
             "name": usage.name,
@@ -125,14 +123,6 @@ async def get_budget(context: AppContext, request: Request, params: ReadQuery) -
     return Response(*context.gateway.reads.stale(view), headers=NO_STORE + headers)
 
 
-def _may_see(machine: Machine, identity: str, feature: str, owner: str) -> bool:
-    """Return whether a caller could also learn the name of an owner from other routes."""
-    access = machine.access
-    if access.begun and feature in _NAMED_OWNERS and not machine.budget.counts_identities:
-        return access.allows(identity, Need("read", _NAMED_OWNERS[feature], owner))
-    return owner == lane_owner(identity) or may_name(access, identity, owner)
-
-
 def set_budget(context: AppContext, request: Request, body: _Settings) -> SetBudget:
     """Change the memory budget or the limits of features. Omitted settings stay as they are."""
     given = {name: limit for name in NAMES if (limit := getattr(body, name)) is not None}
@@ -148,7 +138,7 @@ def _changed(
 
     def render(reply: BudgetSet) -> schemas.BudgetChanged:
         return {
-            "limits": {name: reply.limits.get(name) for name in budget.names},
+            "limits": {name: reply.limits.get(name) for name in NAMES},
             "shrink": reply.shrink,
             "exceeded": [
                 {"name": name, "limit": limit, "used": used[name]}
