@@ -9,4 +9,5 @@
 - `leader`: the leader's own log entries, member removal and leadership transfer.
 - `restarts`: the probe and the delayed stop that protect the quorum during a rollout.
 - `majority`: the rule by which a node may stop.
+- `timers`: the timers of periodic checks.
 """

@@ -89,9 +89,7 @@ def every_certificate_problem(folder: Path) -> list[HealthProblem]:
     append(files.ca, authority(2).files()[0])
     certificates = Certificates(files, "n1")
     Path(files.cert).write_text("damaged")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Certificates, "watch", lambda self: None)
-        certificates._poll()
+    certificates.poll()
     expired = [expiry._replace(at=0) for expiry in certificates.expiries]
     return [*certificates.problems(), *expiry_problems("n1", expired)]
 

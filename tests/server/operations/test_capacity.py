@@ -8,6 +8,7 @@ import pytest
 from raftcoord.commands import BudgetBounds, SetBudget
 from raftcoord.server.operations.health import capacity
 from raftcoord.server.operations.health.capacity import QUIET
+from raftcoord.server.operations.timers import Timers
 from tests.server.harness import in_loop, served, until
 from tests.server.operations.helpers import (
     LIMIT,
@@ -91,10 +92,11 @@ async def test_timer_samples_only_while_the_node_is_ready(
         monkeypatch.setattr(capacity, "INTERVAL", 0.001)
         monkeypatch.setattr(capacity, "WINDOWS", ())
         answers = iter([False])
-        server.context.capacity.open(server.machine, lambda: next(answers, True))
+        timers = Timers()
+        server.context.capacity.open(timers, server.machine, lambda: next(answers, True))
         assert not caplog.messages
         await until(lambda: bool(caplog.messages))
-        server.context.capacity.close()
+        timers.close()
 
 
 @in_loop

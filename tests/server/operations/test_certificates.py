@@ -224,14 +224,11 @@ def test_a_node_that_waits_for_its_certificate_can_be_stopped(
     assert node.ended()[0] == 0
 
 
-def test_a_new_certificate_that_is_not_valid_yet_is_tried_again(
-    office: CertificateFolder, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Certificates, "watch", lambda self: None)
+def test_a_new_certificate_that_is_not_valid_yet_is_tried_again(office: CertificateFolder) -> None:
     certificates = Certificates(office.files("n1", end=8), "n1")
     old = certificates.http_context()
     office.files("n1", begin=2 / 86_400, end=9)
-    wait_for(lambda: certificates._poll() or certificates.http_context() is not old, "it is loaded")
+    wait_for(lambda: certificates.poll() or certificates.http_context() is not old, "it is loaded")
     assert certificates.problems() == []
 
 
@@ -268,23 +265,20 @@ def test_a_certificate_is_reloaded_without_interrupting_requests(
     assert node.ended()[0] == 0
 
 
-def test_certificate_problems_are_reported_until_fixed(
-    office: CertificateFolder, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Certificates, "watch", lambda self: None)
+def test_certificate_problems_are_reported_until_fixed(office: CertificateFolder) -> None:
     files = office.files("n1", end=8)
     certificates = Certificates(files, "n1")
-    certificates._poll()
+    certificates.poll()
     assert certificates.problems() == []
     half(files, office)
-    certificates._poll()
+    certificates.poll()
     (problem,) = certificates.problems()
     assert problem.text.startswith("n1: tls.cert_file")
     assert problem.text.endswith("the previous certificate stays in use")
     office.files("n1", end=6)
-    certificates._poll()
+    certificates.poll()
     (problem,) = certificates.problems()
     assert problem.text.startswith("the certificate of n1 expires at ")
     office.files("n1", end=8)
-    certificates._poll()
+    certificates.poll()
     assert certificates.problems() == []

@@ -4,7 +4,6 @@ Each certificate is first tested in a handshake of the node with itself. If the 
 reject it, the reason is reported and the current certificate stays in use.
 """
 
-import asyncio
 import logging
 import os
 import ssl
@@ -78,7 +77,6 @@ class Certificates:
         self._contexts, self.expiries = _load_verified(files, node)
         self._reload_error: HealthProblem | None = None
         self._warned: list[str] = []
-        self._timer: asyncio.TimerHandle | None = None
 
     def http_context(self) -> ssl.SSLContext:
         """Return the current context for API clients."""
@@ -101,17 +99,8 @@ class Certificates:
         found = [self._reload_error] if self._reload_error else []
         return [*found, *expiry_problems(self._node, self.expiries)]
 
-    def watch(self) -> None:
-        """Poll the files for changes until `close` is called."""
-        self._timer = asyncio.get_running_loop().call_later(POLL_INTERVAL, self._poll)
-
-    def close(self) -> None:
-        """Stop polling."""
-        if self._timer is not None:
-            self._timer.cancel()
-
-    def _poll(self) -> None:
-        self.watch()
+    def poll(self) -> None:
+        """Warn of certificates that expire, and reload the files if they have changed."""
         warned = self._warned
         self._warned = [problem.text for problem in expiry_problems(self._node, self.expiries)]
         for problem in self._warned:

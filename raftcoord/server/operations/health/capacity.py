@@ -16,6 +16,7 @@ from raftcoord.machine.budget import MEMORY, NAMES, SHARE, Share, Usage
 from raftcoord.machine.machine import Machine
 from raftcoord.server.operations.health.backlog import ROWS_PER_SECOND, SCAN_BATCH
 from raftcoord.server.operations.health_problems import HealthProblem
+from raftcoord.server.operations.timers import Timers
 
 _log = logging.getLogger("raftcoord.capacity")
 
@@ -67,26 +68,18 @@ class Capacity:
         self._samples: deque[_Sample] = deque(maxlen=max(WINDOWS) // INTERVAL + 1)
         self._limits: list[int | None] = []
         self._last_low: dict[str, float] = {}
-        self._timer: asyncio.TimerHandle | None = None
         self._scanning = asyncio.Lock()
         self._largest: dict[str, tuple[str, int]] = {}
         self._largest_valid_until = 0.0
 
-    def open(self, machine: Machine, is_ready: Callable[[], bool]) -> None:
-        """Take a sample every `INTERVAL` until `close`, except while the node catches up."""
-        loop = asyncio.get_running_loop()
+    def open(self, timers: Timers, machine: Machine, is_ready: Callable[[], bool]) -> None:
+        """Take a sample every `INTERVAL`, except while the node catches up."""
 
         def tick() -> None:
-            self._timer = loop.call_later(INTERVAL, tick)
             if is_ready():
-                self.sample(machine, loop.time())
+                self.sample(machine, asyncio.get_running_loop().time())
 
-        tick()
-
-    def close(self) -> None:
-        """Stop sampling."""
-        if self._timer is not None:
-            self._timer.cancel()
+        timers.repeat(INTERVAL, tick)
 
     def sample(self, machine: Machine, now: float) -> None:
         """Record the present use, and log each limit that has become low."""

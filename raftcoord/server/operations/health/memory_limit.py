@@ -8,7 +8,6 @@ A budget that does not fit is a warning, because many clusters never come near t
 problem when the state approaches what the limit can hold.
 """
 
-import asyncio
 import logging
 from collections.abc import Iterator
 from contextlib import suppress
@@ -119,7 +118,7 @@ class MemoryLimit:
     """Comparison of a node's limit with its state and the budget.
 
     Attributes:
-        limit: the limit at the last check; None if there is none, and before `open`.
+        limit: the limit at the last check; None if there is none, and before the first.
     """
 
     def __init__(self, node: str, machine: Machine) -> None:
@@ -127,17 +126,6 @@ class MemoryLimit:
         self._node = node
         self._machine = machine
         self._logged: object = None
-        self._timer: asyncio.TimerHandle | None = None
-
-    def open(self) -> None:
-        """Check now, and then every `INTERVAL` until `close`."""
-        self._timer = asyncio.get_running_loop().call_later(INTERVAL, self.open)
-        self.check(read_limit())
-
-    def close(self) -> None:
-        """Stop checking."""
-        if self._timer is not None:
-            self._timer.cancel()
 
     def check(self, limit: Limit | None) -> None:
         """Adopt the present limit, and log a warning or problem that is new."""

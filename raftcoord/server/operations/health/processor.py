@@ -5,7 +5,6 @@ its network. The share of a core that it uses proves nothing: a container's quot
 one. So a sample counts if the event loop never rested, or if the sample's own timer was late.
 """
 
-import asyncio
 import logging
 import time
 from collections import deque
@@ -63,17 +62,6 @@ class ProcessorMonitor:
         self._usages: deque[Usage] = deque(maxlen=SAMPLES + 1)
         self._shortages: deque[bool] = deque(maxlen=SAMPLES)
         self._warned_at = -inf
-        self._timer: asyncio.TimerHandle | None = None
-
-    def open(self) -> None:
-        """Take a sample now, and then every `INTERVAL` until `close`."""
-        self.sample()
-        self._timer = asyncio.get_running_loop().call_later(INTERVAL, self.open)
-
-    def close(self) -> None:
-        """Stop sampling."""
-        if self._timer is not None:
-            self._timer.cancel()
 
     def sample(self) -> None:
         """Judge the time since the last sample, and log a lasting shortage."""

@@ -1,6 +1,5 @@
 """Detection of disks that stay slow. A single slow sync is common, and needs no operator."""
 
-import asyncio
 from collections.abc import Callable
 from math import ceil
 from typing import Final
@@ -29,17 +28,6 @@ class DiskMonitor:
         self.slow: dict[str, float] = {}
         self._status = status
         self._slow_samples: dict[str, int] = {}
-        self._timer: asyncio.TimerHandle | None = None
-
-    def open(self) -> None:
-        """Take a sample now, and then every `INTERVAL` until `close`."""
-        self._timer = asyncio.get_running_loop().call_later(INTERVAL, self.open)
-        self.sample()
-
-    def close(self) -> None:
-        """Stop sampling."""
-        if self._timer is not None:
-            self._timer.cancel()
 
     def sample(self) -> None:
         """Update `slow`. The last report of a silent member may be out of date."""
