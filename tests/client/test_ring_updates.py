@@ -28,11 +28,11 @@ ACK = "POST /v1/rings/{name}/members/{id}/ack"
 
 def ring_requests(cluster: InspectedCluster) -> Counter[str]:
     """Return the number of successful requests to each route of a ring."""
-    counted = cluster.do(lambda server: list(server.context.requests.counted()))
+    counted = cluster.do(lambda server: dict(server.context.requests.timings))
     return Counter(
         {
             f"{route.method} {route.path}": timing.up_to()[-1]
-            for route, status, timing in counted
+            for (route, status), timing in counted.items()
             if route is not None and status == 200 and route.path.startswith("/v1/rings/")
         }
     )

@@ -7,7 +7,6 @@ warnings of all endpoints share a further limit, because a URL may contain an id
 import logging
 import re
 from dataclasses import dataclass
-from typing import Any
 
 from raftcoord.consensus.slowness import RateLimitedLogger
 from raftcoord.server.saga_callbacks.urls import endpoint
@@ -51,7 +50,7 @@ class OutageLog:
         # A query may hold a token, and the error for a malformed response may quote it.
         about = {"url": name, "participant": participant, "transaction": number}
         about |= {"failures": outage.failures, "error": _QUERY.sub("", problem)}
-        _write(logging.WARNING, "requests to a participant fail", about)
+        _log.warning("requests to a participant fail", extra={"about": about})
         self._outages.pop(name, None)
         self._outages[name] = _Outage(now)
         if len(self._outages) > MAX_ENDPOINTS:
@@ -62,9 +61,5 @@ class OutageLog:
         outage = self._outages.get(name := endpoint(url))
         if outage is not None and not outage.recovered:
             about = {"url": name, "failures": outage.failures}
-            _write(logging.INFO, "requests to a participant succeed again", about)
+            _log.info("requests to a participant succeed again", extra={"about": about})
             outage.recovered, outage.failures = True, 0
-
-
-def _write(level: int, text: str, about: dict[str, Any]) -> None:
-    _log.log(level, text, extra={"about": about})

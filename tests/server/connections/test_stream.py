@@ -88,7 +88,7 @@ async def test_a_release_takes_effect_even_if_it_is_given_up_at_once(end: str) -
         assert not held(server, "a")
         assert not held(server, "b")
         assert not server.active_requests
-        assert [one.status for one in server.context.requests.counted()] == [200, 499]
+        assert [status for _, status in server.context.requests.timings] == [200, 499]
 
 
 @in_loop

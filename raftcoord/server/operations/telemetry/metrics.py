@@ -102,7 +102,7 @@ async def render(context: MetricSources, caller: str | None = None) -> bytes:
 
     faults = await poller_faults(context.machine, context.pacer, may_name)
     backlog = await context.surveyor.survey(context.gateway, context.health)
-    metrics = [*_NodeCollector(context, backlog).collect(), _pollers(faults), *_PROCESS.collect()]
+    metrics = [*_node(context, backlog), _pollers(faults), *_PROCESS.collect()]
     return await context.pacer.run(_as_text(metrics))
 
 
@@ -127,29 +127,23 @@ class _Collected(Collector):
         return [self._metric]
 
 
-class _NodeCollector(Collector):
-    """Collector of the `raftcoord_` metrics."""
-
-    def __init__(self, context: MetricSources, backlog: Backlog) -> None:
-        self._context = context
-        self._backlog = backlog
-
-    def collect(self) -> Iterable[Metric]:
-        status = self._context.status()
-        yield from _requests(self._context)
-        yield from _consensus(status)
-        yield from _members(status)
-        yield from _waiting(self._context, status)
-        yield from _state(self._context)
-        yield from _memory(self._context)
-        yield from _transactions(self._context)
-        yield from _callbacks(self._context, self._backlog.failures)
-        yield from _sagas(self._backlog.runs)
-        yield from _handoffs(self._backlog.handoffs)
-        yield from _maintenance(self._context)
-        yield from _logs(self._context)
-        yield _processor(self._context)
-        yield from _problems(problems_of(self._context, self._backlog))
+def _node(context: MetricSources, backlog: Backlog) -> Iterator[Metric]:
+    """Yield the `raftcoord_` metrics."""
+    status = context.status()
+    yield from _requests(context)
+    yield from _consensus(status)
+    yield from _members(status)
+    yield from _waiting(context, status)
+    yield from _state(context)
+    yield from _memory(context)
+    yield from _transactions(context)
+    yield from _callbacks(context, backlog.failures)
+    yield from _sagas(backlog.runs)
+    yield from _handoffs(backlog.handoffs)
+    yield from _maintenance(context)
+    yield from _logs(context)
+    yield _processor(context)
+    yield from _problems(problems_of(context, backlog))
 
 
 def _processor(context: MetricSources) -> Metric:
@@ -175,7 +169,7 @@ def _requests(context: MetricSources) -> Iterator[Metric]:
         labels=("method", "route", "status"),
     )
     yield empty()
-    for route, status, timing in context.requests.counted():
+    for (route, status), timing in context.requests.timings.items():
         part, place = empty(), ("", "") if route is None else (route.method, route.path)
         _add(part, (*place, str(status)), timing)
         yield part

@@ -2,23 +2,13 @@
 
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from math import inf
-from typing import NamedTuple
 
 from raftcoord.consensus.timing import Timing
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.handling.route import Route
-
-
-class RouteTiming(NamedTuple):
-    """Latencies for one route and status. `route` is None for unknown paths."""
-
-    route: Route | None
-    status: int
-    timing: Timing
-
 
 OnUnusual = Callable[[Request, Response, float], None]
 """Callback for a slow or failed request; the last argument is its duration in seconds."""
@@ -33,7 +23,7 @@ class RequestMetrics:
         now: monotonic clock in seconds.
 
     Attributes:
-        timings: histograms by route and status.
+        timings: histograms by route and status. The route is None for unknown paths.
         unusual: called for requests that exceed `slow` seconds or fail with 5xx; see `request_log`.
     """
 
@@ -50,8 +40,3 @@ class RequestMetrics:
         self.timings[request.route, status].add(took)
         if took > self.slow or status >= 500:
             self.unusual(request, response, took)
-
-    def counted(self) -> Iterator[RouteTiming]:
-        """Yield the histogram of each route and status."""
-        for (route, status), timing in self.timings.items():
-            yield RouteTiming(route, status, timing)
