@@ -152,10 +152,10 @@ class HttpServer(Server):
         if response.messages is not None or response.file is not None:
             response.headers += app.request_log.header(request)
             if response.file is not None:
-                return FileStream(response, response.file, response.revision)
+                return FileStream(response, response.file)
             if response.media is not None:
                 return ChunkStream(response, response.messages, chunked=http.version.minor > 0)
-            return EventStream(response, response.messages, response.revision)
+            return EventStream(response, response.messages)
         keep_alive = http.keep_alive and http.content.is_eof() and not client.is_spare
         connection = CLOSE if not keep_alive else b"" if http.version.minor else KEEP_ALIVE
         abandon = partial(app.context.gateway.abandon, request.sent)

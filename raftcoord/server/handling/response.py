@@ -187,7 +187,7 @@ def serialize(
     return _WHOLE % (line, kind, size, revision, lines, date, connection, body), rest
 
 
-def streaming_head(response: Response, kind: bytes, revision: int, ending: bytes = CLOSE) -> bytes:
+def streaming_head(response: Response, kind: bytes, ending: bytes = CLOSE) -> bytes:
     """Serialize the head of a response of unknown length.
 
     Args:
@@ -196,7 +196,7 @@ def streaming_head(response: Response, kind: bytes, revision: int, ending: bytes
     return b"%bContent-Type: %b\r\nRaftcoord-Revision: %d\r\n%b%b%b\r\n" % (
         _STATUS_LINES[response.status],
         kind,
-        revision,
+        response.revision,
         response.headers,
         _date.line(),
         ending,

@@ -71,9 +71,9 @@ class Messages(Protocol):
 class EventStream(SerializedResponse):
     """Response that sends server-sent events until its connection closes."""
 
-    def __init__(self, response: Response, messages: Messages, revision: int) -> None:
+    def __init__(self, response: Response, messages: Messages) -> None:
         response.headers += UNBUFFERED
-        super().__init__(streaming_head(response, EVENTS.encode(), revision), keep_alive=False)
+        super().__init__(streaming_head(response, EVENTS.encode()), keep_alive=False)
         self._messages = messages
 
     async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:
@@ -103,7 +103,7 @@ class ChunkStream(SerializedResponse):
     def __init__(self, response: Response, messages: Messages, *, chunked: bool) -> None:
         response.headers += UNBUFFERED
         ending = b"Transfer-Encoding: chunked\r\n" if chunked else CLOSE
-        head = streaming_head(response, JSON, response.revision, ending)
+        head = streaming_head(response, JSON, ending)
         super().__init__(head, keep_alive=False)
         self._messages = messages
         self._last_line = response.last_line
@@ -228,10 +228,8 @@ class FileStream(SerializedResponse):
     The client detects a failed download by comparing its size with Content-Length.
     """
 
-    def __init__(self, response: Response, file: Download, revision: int) -> None:
-        super().__init__(
-            streaming_head(response, b"application/octet-stream", revision), keep_alive=False
-        )
+    def __init__(self, response: Response, file: Download) -> None:
+        super().__init__(streaming_head(response, b"application/octet-stream"), keep_alive=False)
         self._file = file
 
     async def prepare(self, request: BaseRequest) -> AbstractStreamWriter | None:

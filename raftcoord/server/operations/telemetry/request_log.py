@@ -31,11 +31,7 @@ class RequestLog:
     """
 
     def __init__(
-        self,
-        gateway: Gateway,
-        requests: RequestMetrics,
-        slow: float = 0.0,
-        held_up: StallsSince = lambda began: {},
+        self, gateway: Gateway, requests: RequestMetrics, slow: float, held_up: StallsSince
     ) -> None:
         self._gateway = gateway
         self._requests = requests
