@@ -129,6 +129,10 @@ def reject_conditions(headers: Headers) -> None:
         Malformed: the request has such a header.
     """
     for header in filter(headers.__contains__, HEADERS):
-        raise Malformed(
-            f"{header} is not supported by this route", field=header, allowed="no such header"
-        )
+        raise unsupported(header)
+
+
+def unsupported(header: str) -> Malformed:
+    """Return the error for a header that the route would ignore."""
+    text = f"{header} is not supported by this route"
+    return Malformed(text, field=header, allowed="no such header")

@@ -1,5 +1,6 @@
 """Error responses: problem details in JSON (RFC 9457)."""
 
+from functools import cache
 from math import ceil
 from typing import Any, TypedDict
 
@@ -13,8 +14,6 @@ from raftcoord.errors import (
     redacted,
 )
 from raftcoord.server.handling.response import Response
-
-_TITLES: dict[str, str] = {}
 
 
 class Problem(TypedDict):
@@ -87,8 +86,6 @@ def _without_lock(fields: dict[str, Any]) -> dict[str, Any]:
     return stripped
 
 
+@cache
 def _title(slug: str) -> str:
-    title = _TITLES.get(slug)
-    if title is None:
-        title = _TITLES[slug] = slug.replace("-", " ").capitalize()
-    return title
+    return slug.replace("-", " ").capitalize()

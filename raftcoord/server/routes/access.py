@@ -19,11 +19,11 @@ from raftcoord.commands.access import (
     PutRole,
     Rule,
 )
-from raftcoord.errors import Malformed, PreconditionFailed, RaftcoordError
+from raftcoord.errors import PreconditionFailed, RaftcoordError
 from raftcoord.machine.access.access import IdentityView, RoleView
 from raftcoord.server.context import AppContext, ListQuery, ReadQuery, list_by_name, read
 from raftcoord.server.handling.auth import Credential, new_credential
-from raftcoord.server.handling.conditions import Condition
+from raftcoord.server.handling.conditions import Condition, unsupported
 from raftcoord.server.handling.problems import problem
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
@@ -128,11 +128,7 @@ async def _unkeyed_body(request: Request, body: Body[Any]) -> Any:
     request.query()
     if IDEMPOTENCY_KEY in request.headers:
         # The response would be stored under the key, and credentials are never stored.
-        raise Malformed(
-            f"{IDEMPOTENCY_KEY} is not supported by this route",
-            field=IDEMPOTENCY_KEY,
-            allowed="no such header",
-        )
+        raise unsupported(IDEMPOTENCY_KEY)
     return await request.body(body)
 
 

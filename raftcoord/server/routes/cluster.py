@@ -7,9 +7,10 @@ from typing import Annotated
 from raftcoord.commands import BackupRecorded, Need, RecordBackup
 from raftcoord.commands.backups import MAY_BACK_UP
 from raftcoord.consensus.status import NodeStatus, PeerStatus, Role
-from raftcoord.errors import Malformed, NotReady
+from raftcoord.errors import NotReady
 from raftcoord.machine.successor import without_history
 from raftcoord.server.context import AppContext, seconds
+from raftcoord.server.handling.conditions import unsupported
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import Untyped
@@ -120,11 +121,7 @@ async def transfer(context: AppContext, request: Request, body: _Transfer) -> Re
 def _members(context: AppContext, request: Request) -> Members:
     if IDEMPOTENCY_KEY in request.headers:
         # These requests bypass the state machine, which stores the responses for idempotency keys.
-        raise Malformed(
-            f"{IDEMPOTENCY_KEY} is not supported by this route",
-            field=IDEMPOTENCY_KEY,
-            allowed="no such header",
-        )
+        raise unsupported(IDEMPOTENCY_KEY)
     if context.members is None:
         raise NotReady("an in-memory cluster has exactly one member", reason="in-memory")
     # The state machine does not authorize these requests, so the local state must be current. A new

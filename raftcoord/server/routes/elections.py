@@ -156,13 +156,10 @@ def _lock(request: Request) -> str:
 
 
 def _elected(reply: Granted) -> schemas.Elected:
-    leader: results.Owner = {"owner": reply.owner}
-    if reply.session is not None:
-        leader["session"] = reply.session
     return {
         "name": reply.name.removeprefix(ELECTION_PREFIX),
         "token": reply.token,
-        "leader": leader,
+        "leader": owner_of(reply),
         "expires_in": seconds(reply.expires_in),
     }
 

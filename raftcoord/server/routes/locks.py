@@ -8,6 +8,7 @@ import msgspec
 from raftcoord.commands import (
     AcquireCancelled,
     AcquireLock,
+    AllGranted,
     CancelWait,
     ForceRelease,
     ForceReleased,
@@ -275,7 +276,7 @@ async def list_locks(context: AppContext, request: Request, params: ListQuery) -
     )
 
 
-def owner_of(holder: Granted | Holder) -> results.Owner:
+def owner_of(holder: Granted | AllGranted | Holder) -> results.Owner:
     """Return the name and session of a holder or waiter."""
     if holder.session is None:
         return {"owner": holder.owner}

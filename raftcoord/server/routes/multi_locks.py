@@ -14,7 +14,6 @@ from raftcoord.server.context import AppContext, seconds
 from raftcoord.server.handling.request import Request
 from raftcoord.server.routes import declare, locks
 from raftcoord.server.schemas import locks as schemas
-from raftcoord.shared import results
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import Fields
 from raftcoord.validation.fields import Allowed
@@ -87,9 +86,7 @@ def _check_count(field: str, count: int, different: int, allowed: str) -> None:
 
 
 def _granted(reply: AllGranted) -> schemas.AllGranted:
-    holder: results.Owner = {"owner": reply.owner}
-    if reply.session is not None:
-        holder["session"] = reply.session
+    holder = locks.owner_of(reply)
     return {"tokens": reply.tokens, "holder": holder, "expires_in": seconds(reply.expires_in)}
 
 
