@@ -90,7 +90,7 @@ def test_a_client_polls_a_released_node_until_it_is_upgraded(
         released_node.undo()
         members["c"] = stack.enter_context(ring.join("c"))
         wait_for(lambda: agree(ring, members), "a, b and c to agree")
-        cluster.until(lambda server: len(server.gateway.watches.publishers) == 4)
+        cluster.until(lambda server: server.gateway.watches.publishers.places.used == 4)
 
 
 @pytest.mark.usefixtures("released_node")

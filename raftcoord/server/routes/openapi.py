@@ -8,7 +8,6 @@ Operations list JSON but not MessagePack. A generated Java client names each lis
 """
 
 from collections.abc import Iterable, Mapping
-from functools import cache
 from typing import Any, Final, get_args, get_type_hints, is_typeddict
 
 import msgspec
@@ -26,7 +25,7 @@ from raftcoord.server.handling.submit import IDEMPOTENCY_KEY
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.values import KEY_ALLOWED
 from raftcoord.shared import results
-from raftcoord.shared.incremental import Incremental, finish
+from raftcoord.shared.incremental import Incremental
 from raftcoord.validation import fields, meanings
 from raftcoord.validation.bodies import Body
 
@@ -57,7 +56,7 @@ def with_openapi(*others: Route) -> tuple[Route, ...]:
     async def describe(context: AppContext, request: Request) -> Response:
         """Get the OpenAPI description of the API."""
         if not built:
-            built.update(await context.pacer.run(_build(routes)))
+            built.update(await context.pacer.run(build_document(routes)))
         return Response(built)
 
     untyped = Untyped(JSON, "This document.")
@@ -66,13 +65,7 @@ def with_openapi(*others: Route) -> tuple[Route, ...]:
     return routes
 
 
-@cache
-def document(routes: tuple[Route, ...]) -> dict[str, Any]:
-    """Return the OpenAPI document."""
-    return finish(_build(routes))
-
-
-def _build(routes: tuple[Route, ...]) -> Incremental[dict[str, Any]]:
+def build_document(routes: tuple[Route, ...]) -> Incremental[dict[str, Any]]:
     """Build the OpenAPI document in steps: in one, it would stall the node for 0.1 s."""
     responses = {route.response for route in routes if route.response is not None}
     named = sorted((*responses, Problem), key=lambda schema: str(schema.__name__))

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from raftcoord.server.app import ALL
-from raftcoord.server.routes import openapi
 from tests.project.reference_pages.markdown import anchor, escape, see_also, table
+from tests.server import openapi_document
 
 _INTRO = """\
 # Route reference
@@ -19,7 +19,7 @@ Errors have the schema [Problem](#problem-schema).
 
 def page() -> Iterator[str]:
     """Yield the blocks of the page."""
-    document = openapi.document(ALL)
+    document = openapi_document.document(ALL)
     by_tag: dict[str, dict[str, Any]] = {}
     for path, methods in document["paths"].items():
         for method, operation in methods.items():

@@ -7,7 +7,7 @@ import pytest
 
 from raftcoord.errors import Malformed
 from raftcoord.server.app import ALL
-from raftcoord.server.routes.openapi import document
+from tests.server.openapi_document import document
 
 Objects = dict[str, dict[str, Any]]
 

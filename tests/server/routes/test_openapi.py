@@ -11,8 +11,8 @@ import pytest
 from raftcoord.server.app import ALL
 from raftcoord.server.handling.problems import Problem
 from raftcoord.server.handling.route import Route
-from raftcoord.server.routes.openapi import document
 from tests.server.harness import in_loop, served
+from tests.server.openapi_document import document
 
 
 def named(route: Route) -> str:

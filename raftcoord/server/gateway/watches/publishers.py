@@ -193,9 +193,6 @@ class Publishers:
         self.places = SharedLimit(limit)
         self._by_path: dict[str, dict[type[Topic], _Publisher]] = {}
 
-    def __len__(self) -> int:
-        return self.places.used
-
     def subscribe(self, path: str, topic: Topic, key: str, identity: str) -> Subscriber:
         """Add a subscriber. Its first message reflects a state that is read after this call.
 
