@@ -6,8 +6,6 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Annotated, Any, TypeVar
 
-from msgspec import Struct
-
 from raftcoord.consensus.bootstrap.backups import Download
 from raftcoord.consensus.status import NodeStatus
 from raftcoord.errors import (
@@ -160,14 +158,6 @@ class ListQuery(PageQuery):
     prefix: Annotated[str, queries.PREFIX] = ""
 
 
-class ReadResult(Struct, frozen=True):
-    """The value of a read, with the revision and headers for its response."""
-
-    value: Any
-    revision: int
-    headers: bytes
-
-
 def to_response(
     result: CommandResult, render: Callable[[Any], Any], headers: bytes = b""
 ) -> Response:
@@ -187,8 +177,10 @@ def replay_header(result: CommandResult) -> bytes:
 
 async def read(
     context: AppContext, params: ReadQuery, query: Callable[[], Any], *, priority: bool = False
-) -> ReadResult:
+) -> Response:
     """Run a query on the state machine with the consistency that the parameters request.
+
+    The response has the query's value, its revision, and the age of a stale read as a header.
 
     Args:
         priority: see `Gateway.read`.
@@ -200,7 +192,7 @@ async def read(
     value, revision = await context.gateway.read(
         query, stale=stale, min_revision=min_revision, priority=priority
     )
-    return ReadResult(value, revision, _age(context) if stale else b"")
+    return Response(value, revision, 200, _age(context) if stale else b"")
 
 
 def _age(context: AppContext) -> bytes:
@@ -210,7 +202,7 @@ def _age(context: AppContext) -> bytes:
 
 async def read_paced(
     context: AppContext, request: Request, params: ReadQuery, query: Callable[[], Any]
-) -> ReadResult:
+) -> Response:
     """Do the same as `read` for a query that can take milliseconds.
 
     All reads that share a barrier are evaluated in one turn, so this query runs afterwards. A later
@@ -219,7 +211,7 @@ async def read_paced(
     headers = (await read(context, params, lambda: None)).headers
     await request.next_turn()
     with paused():
-        return ReadResult(*context.gateway.reads.stale(query), headers)
+        return Response(*context.gateway.reads.stale(query), headers=headers)
 
 
 def page(
@@ -278,8 +270,7 @@ async def list_by_name(
         entries, cursor = page(found, params.limit, lambda row: row.name, show, surcharge)
         return {collection: entries, "next": cursor}
 
-    result = await read_paced(context, request, params, query)
-    return Response(result.value, result.revision, headers=result.headers)
+    return await read_paced(context, request, params, query)
 
 
 def seconds(milliseconds: int) -> float:

@@ -109,8 +109,7 @@ def query(method: str, path: str, to_query: Callable[..., Callable[[], Any]], sc
             evaluate = to_query(context, request, *arguments)
         else:
             evaluate = to_query(context, request, *arguments, await request.body(body))
-        result = await read(context, params, evaluate)
-        return Response(result.value, result.revision, 200, result.headers)
+        return await read(context, params, evaluate)
 
     update_wrapper(handler, to_query)
     return Route(method, path, handler, schema, body, parser, is_query=True)

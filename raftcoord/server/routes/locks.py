@@ -231,7 +231,7 @@ async def get_lock(context: AppContext, request: Request, params: ReadQuery) -> 
     name = request.names[0]
     result = await read(context, params, lambda: _short_view(context, name))
     if result.value is not None:
-        return Response(result.value, result.revision, headers=result.headers)
+        return result
     await request.next_turn()  # see `read_paced`
     lock, revision = context.gateway.reads.stale(
         lambda: view(context, context.machine.locks.get(name, packed_meta=True))

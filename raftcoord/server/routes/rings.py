@@ -301,8 +301,7 @@ async def list_rings(context: AppContext, request: Request, params: ListQuery) -
         rings = [{"name": name, "version": version} for name, version in rows]
         return {"rings": rings, "next": cursor}
 
-    result = await read_paced(context, request, params, query)
-    return Response(result.value, result.revision, headers=result.headers)
+    return await read_paced(context, request, params, query)
 
 
 def _tag(version: int) -> bytes:

@@ -128,8 +128,7 @@ async def list_sessions(context: AppContext, request: Request, params: _List) ->
             cursor = found[-1].id
         return {"sessions": entries, "next": cursor}
 
-    result = await read_paced(context, request, params, query)
-    return Response(result.value, result.revision, headers=result.headers)
+    return await read_paced(context, request, params, query)
 
 
 def session_id(request: Request) -> int:

@@ -23,7 +23,6 @@ from raftcoord.server.context import (
     AppContext,
     PageQuery,
     ReadQuery,
-    ReadResult,
     page,
     read,
     read_paced,
@@ -78,7 +77,7 @@ async def get_transaction(context: AppContext, request: Request, params: _Get) -
 
 async def _read(
     context: AppContext, request: Request, params: ReadQuery, number: int, *, priority: bool
-) -> ReadResult:
+) -> Response:
     def query() -> schemas.Transaction:
         # The checks before and after the handler may find no record, and then accept any prefix.
         context.auth.check(context.gateway, request, request.route)
