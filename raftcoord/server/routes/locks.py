@@ -8,6 +8,7 @@ import msgspec
 from raftcoord.commands import (
     AcquireCancelled,
     AcquireLock,
+    AllGranted,
     CancelWait,
     ForceRelease,
     ForceReleased,
@@ -230,7 +231,7 @@ async def get_lock(context: AppContext, request: Request, params: ReadQuery) -> 
     name = request.names[0]
     result = await read(context, params, lambda: _short_view(context, name))
     if result.value is not None:
-        return Response(result.value, result.revision, headers=result.headers)
+        return result
     await request.next_turn()  # see `read_paced`
     lock, revision = context.gateway.reads.stale(
         lambda: view(context, context.machine.locks.get(name, packed_meta=True))
@@ -275,7 +276,7 @@ async def list_locks(context: AppContext, request: Request, params: ListQuery) -
     )
 
 
-def owner_of(holder: Granted | Holder) -> results.Owner:
+def owner_of(holder: Granted | AllGranted | Holder) -> results.Owner:
     """Return the name and session of a holder or waiter."""
     if holder.session is None:
         return {"owner": holder.owner}
