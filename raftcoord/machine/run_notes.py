@@ -2,7 +2,7 @@
 
 Health needs the time at which each run last advanced. The replicated state lacks it, and a table
 for it would cost every step a write. Each node's gateway therefore notes the times as it applies
-the entries; see `server.gateway.saga_runs`. But a node that starts from a snapshot never applies
+the entries; see `server.runs.notes`. But a node that starts from a snapshot never applies
 the entries before it. It could ask its peers, but they may have restarted too.
 
 So a node writes its notes into each snapshot, and the node that loads the snapshot continues them.

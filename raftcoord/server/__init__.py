@@ -8,7 +8,8 @@
 - `handling` and `context` have the parts that handlers are built from.
 - `gateway` submits commands to the log and reads the state machine.
 - `saga_callbacks` runs and retries the steps of sagas, and sends decisions to participants.
-- `retries` has the intervals between attempts, and `saga_names` the names of the runs of a `Saga`.
+- `runs` schedules the runs of a `Saga`, which the application's own workers execute.
+- `retries` has the intervals between the attempts of both kinds of saga.
 - `operations` has metrics, health checks, the audit log, traces, and certificates.
 - `console` has the files of the web console.
 - `addresses` normalizes IP addresses and host names.

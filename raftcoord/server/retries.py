@@ -1,11 +1,15 @@
 """Intervals between the attempts of a request. All durations are in seconds."""
 
-from typing import NamedTuple, Self
+from typing import Final, NamedTuple, Self
 
 from raftcoord.commands import CallbackOptions
-from raftcoord.shared.saga_backoff import MAX_BACKOFF, MIN_BACKOFF, interval_after
 
+MIN_BACKOFF: Final = 1.0
+MAX_BACKOFF: Final = 300.0
+"""Defaults for the first and the longest interval."""
 MAX_RETRY_AFTER = 3_600.0
+_MAX_DOUBLINGS: Final = 32
+"""Enough to reach any longest interval. Without a limit, the power would overflow a float."""
 
 
 class Backoff(NamedTuple):
@@ -23,7 +27,7 @@ class Backoff(NamedTuple):
 
     def interval(self, failures: int) -> float:
         """Return the interval after this many failures."""
-        return interval_after(failures, first=self.first, longest=self.longest)
+        return min(self.first * 2.0 ** min(failures - 1, _MAX_DOUBLINGS), self.longest)
 
     def after(self, failures: int, jitter: float) -> float:
         """Return that interval, varied by up to a quarter. `jitter` is in [0, 1)."""

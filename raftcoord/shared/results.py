@@ -214,6 +214,20 @@ class ParticipantState(TypedDict):
     failure: NotRequired[FailureState]
 
 
+class Call(TypedDict):
+    """A step, an undo or a hook of a `Saga` whose turn it is. The run's `decision` tells which.
+
+    Attributes:
+        participant: the name of the step or hook.
+        due_in: seconds until its backoff ends; 0 if the holder of the run's lock may call it now.
+        last: true if its success finishes the run.
+    """
+
+    participant: str
+    due_in: float
+    last: NotRequired[bool]
+
+
 TransactionProblem = Literal["failing", "overdue", "unattended"]
 
 
@@ -237,6 +251,9 @@ class TransactionFields(TypedDict):
     undoing: NotRequired[bool]
     shrunk: NotRequired[bool]
     holders: NotRequired[int]
+    saga: NotRequired[str]
+    locks: NotRequired[list[str]]
+    calls: NotRequired[list[Call]]
     problems: NotRequired[list[TransactionProblem]]
 
 
@@ -268,6 +285,11 @@ class TransactionState(TransactionFields):
         shrunk: its participants and `meta` have been deleted to free memory.
         holders: how often a process has locked this open run of a `Saga`. Only a read of one
             transaction has it, from a node that has been running since the run began.
+        saga: the name of the `Saga` whose run it is. Reads and lists have it.
+        locks: with `saga`, the name of the run's lock. There are several candidates if the key
+            contains `steps/` more than once.
+        calls: the next functions of an unfinished run, in the order in which to call them. Claims
+            and reads of one transaction have it.
         problems: `failing` if a participant's last attempt has failed, `overdue` if a function of a
             `Saga` has been running for too long, `unattended` if no worker takes the run. Only a
             list that was asked for them has it, and only if there is one.

@@ -1,10 +1,12 @@
 """The real state machine, gateway and HTTP server, wired to a `LocalNode`."""
 
+import asyncio
 import itertools
 import random
 from typing import Any
 
 from raftcoord.machine.machine import Applied, Machine
+from raftcoord.machine.transactions.failures import Failure
 from raftcoord.server.app import build
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.context import AppContext
@@ -47,6 +49,7 @@ class InMemoryServer:
         self.notifier: DecisionNotifier | None = None
         self.port = 0
         self.http_server: HttpServer
+        self._failed_at: dict[tuple[int, str, Failure], float] = {}
 
     def open(
         self, *, simple_protocol: bool = True, connections: int = 1_000, fast_path: bool = True
@@ -54,6 +57,7 @@ class InMemoryServer:
         """Create the HTTP server without binding a port. Requires a running event loop."""
         self.gateway.open(self.node, "n1", 1)
         self.node.on_advance = self.gateway.due_runs.skip
+        self.gateway.saga_runs.schedule.uncounted_age = self._real_age
         incidents = itertools.count(1)
         app = build(
             self.context,
@@ -95,6 +99,11 @@ class InMemoryServer:
         self.node.has_leader = leads
         if self.notifier is not None:
             self.notifier.leader_changed()
+
+    def _real_age(self, number: int, name: str, failure: Failure) -> int:
+        """Return the milliseconds since a failure was first seen, so that its backoff ends."""
+        now = asyncio.get_running_loop().time()
+        return round(1000 * (now - self._failed_at.setdefault((number, name, failure), now)))
 
     def _applied(self, revision: int, applied: Applied) -> None:
         self.gateway.on_applied(revision, applied)

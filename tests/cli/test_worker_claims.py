@@ -7,7 +7,8 @@ import pytest
 
 from raftcoord.client import Saga, extensions
 from raftcoord.client.sagas.dispatch import MAX_CLAIMS
-from raftcoord.server.runs.saga_runs import DELAYED_DEATHS, REPEATED_DEATHS, SPREAD_LEASES
+from raftcoord.server.runs.notes import REPEATED_DEATHS
+from raftcoord.server.runs.schedule import DELAYED_DEATHS, SPREAD_LEASES
 from tests.cli.workers import workers_in
 from tests.client.harness import InspectedCluster
 from tests.cluster.harness import wait_for

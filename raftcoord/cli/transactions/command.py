@@ -43,7 +43,7 @@ from raftcoord.errors import (
     UnknownTransaction,
     printable,
 )
-from raftcoord.server.runs.saga_names import saga_of
+from raftcoord.server.runs.names import lock_names, saga_of
 from raftcoord.shared.saga_hooks import is_hook
 
 Record = dict[str, Any]
@@ -245,7 +245,7 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
     if as_json:
         show(record, as_json, {})
         return
-    locks = saga_runs.lock_names(record)
+    locks = lock_names(record)
     is_unfinished = _state(record) in _UNFINISHED
     refusal = saga_runs.refusal(record)
     problems = problems_of(client, record["key"]) if is_unfinished and "key" in record else []
@@ -442,7 +442,7 @@ def forget(client: Client, record: Record, yes: bool, force: bool, as_json: bool
     if state == "aborted" and pending:  # it began below feature level 3
         consequence += " " + _FORGETTING["undoing"].format(names=", ".join(pending))
     click.echo(click.wrap_text(printable(consequence)), err=True)
-    locks = saga_runs.lock_names(record) if state in _UNFINISHED else []
+    locks = lock_names(record) if state in _UNFINISHED else []
     saga_runs.warn_if_unknown(client, locks)
     if force:
         saga_runs.warn_if_held(client, locks)

@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from raftcoord.shared.saga_hooks import is_hook, is_hook_of, next_to_apply
+from raftcoord.shared.saga_hooks import is_hook, is_hook_of
 
 Record = Mapping[str, Any]
 _REFUSAL: Final = re.compile(r"[\w.]*\bStepRefused\b")
@@ -26,8 +26,7 @@ def whose_turn(record: Record) -> list[str]:
     if decision is None:
         return [name for name, part in parts if not part["vote"] and not is_hook(name)]
     pending = [name for name, part in parts if not part["acked"]]
-    due = next_to_apply(pending, decision, in_order=False)
-    return [name for name in pending if name in due]
+    return [name for name in pending if not is_hook_of(name, decision)] or pending
 
 
 def unfinished(record: Record) -> list[str]:

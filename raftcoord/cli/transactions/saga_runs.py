@@ -10,21 +10,13 @@ from raftcoord.cli.shared.common import get, warn
 from raftcoord.cli.shared.durations import short_duration
 from raftcoord.client import Client, LockTimeout
 from raftcoord.errors import CallerError, Forbidden, LimitReached, Malformed, StateError
-from raftcoord.server.runs.saga_names import FORGETTING, saga_prefixes
+from raftcoord.server.runs.names import FORGETTING, lock_names
 from raftcoord.shared.saga_hooks import is_hook
 
 FORGET_WAIT = 5.0
 """Seconds that `tx forget` waits for a run's lock. A worker releases it after each failure."""
 POLL: Final = 0.1
 """Seconds between the reads of a lock that the identity cannot acquire."""
-
-
-def lock_names(record: Mapping[str, Any]) -> list[str]:
-    """Return the names that a run's lock can have; none for any other transaction."""
-    has_urls = any("callback" in part for part in record["participants"].values())
-    if record.get("ask") != "in_order" or record["decide"] != "auto" or has_urls:
-        return []
-    return [f"{prefix}{record['id']}" for prefix in saga_prefixes(record.get("key", ""))]
 
 
 def is_run(record: Mapping[str, Any]) -> bool:

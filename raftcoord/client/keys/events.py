@@ -6,7 +6,7 @@ import math
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote
 
-from raftcoord.client.keys.values import KeyChange, change_of, needing_keys, parse_integer
+from raftcoord.client.keys.values import KeyChange, change_of, parse_integer
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.watches import RESYNC, EventSource
@@ -40,10 +40,6 @@ class _KeySource(EventSource[_T]):
         target = f"/v1/keys:watch?prefix={quote(self.prefix, safe='')}"
         start = "" if since is None else f"&since={parse_integer('since', since)}"
         super().__init__(connection, target, start)
-
-    async def _listen(self) -> None:
-        with needing_keys():
-            await super()._listen()
 
 
 class KeyEvents(_KeySource[KeyEvent]):

@@ -20,7 +20,6 @@ from raftcoord.client.keys.values import (
     KeyEntry,
     KeyList,
     entry_of,
-    needing_keys,
     parse_integer,
     parse_key,
     ttl_field,
@@ -55,8 +54,7 @@ async def list_at(connection: ClusterConnection, prefix: str, version: int = 0) 
     entries = KeyList()
     position = f"&version={version}" if version else ""
     while True:
-        with needing_keys():
-            page = (await connection.request("GET", target + position)).value
+        page = (await connection.request("GET", target + position)).value
         entries += map(entry_of, page["keys"])
         if page["next"] is None:
             entries.version = page["version"]
@@ -75,8 +73,7 @@ class KeyStore:
         """Return a key's entry, or None if it does not exist."""
         target = f"/v1/keys/{quote(parse_key(key), safe='')}"
         try:
-            with needing_keys():
-                return entry_of((await self.connection.request("GET", target)).value)
+            return entry_of((await self.connection.request("GET", target)).value)
         except UnknownKey:
             return None
 
@@ -179,10 +176,9 @@ class KeyStore:
     ) -> Any:
         """Send a commit, and return the response's body."""
         body = {"operations": operations, **conditions}
-        with needing_keys():
-            response = await self.connection.request(
-                "POST", "/v1/keys:commit", body, key=True, traffic=traffic
-            )
+        response = await self.connection.request(
+            "POST", "/v1/keys:commit", body, key=True, traffic=traffic
+        )
         return response.value
 
 

@@ -3,16 +3,15 @@
 - `messages`: verifies and parses the leader's requests to a participant.
 - `steps`: `Saga`, a list of Python functions.
 - `functions`: a step with its undo, and what `db=` must offer.
-- `worker`: the calls of a `Saga`, and the loop of `work`.
+- `worker`: the calls of a `Saga` that begin, find and execute runs.
 - `beginning`: begins a run.
 - `dispatch`: waits at the cluster for due runs.
-- `unfinished`: lists the runs instead, for an older cluster and for `once=True`.
-- `jobs`: the thread or task of each run.
-- `run_locks`, `claims`: a run's lock and votes, without and with claims.
-- `attempts`: continues one run under its lock.
+- `claims`: a run's lock, and the reports of its functions.
+- `attempts`: calls the functions of one locked run, as the node names them.
 - `calls`: one call of a function, inside `around` and its time limits.
-- `backoff`: the delay before a failed one runs again.
+- `backoff`: the delay after a failure that could not be reported.
+- `previous_release`: continues a run at a node of 0.8.0, which names no functions.
 - `refusals`: lets a barrier abort a step, whatever the step returns.
-- `adapters`: lets the worker use either client.
-- `django_requests`: closes Django's connections after a worker's run.
+
+The nodes schedule the runs; see `raftcoord.server.runs`.
 """

@@ -7,22 +7,17 @@ so an idle worker has no threads, and a worker whose event loop is blocked gives
 import asyncio
 import logging
 import math
-from collections import OrderedDict
 from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final
 
-from raftcoord.client.errors import Misused
 from raftcoord.client.runtime.clock import now
-from raftcoord.client.sagas.attempts import Attempts, put_bounded
-from raftcoord.client.sagas.backoff import Backoff
-from raftcoord.client.sagas.beginning import PROBE_INTERVAL
+from raftcoord.client.sagas.attempts import Attempts
 from raftcoord.client.sagas.calls import Adapter, Definition
 from raftcoord.client.sagas.claims import ClaimedRun, Holder
-from raftcoord.client.transport.retries import is_transient
 from raftcoord.client.work.adapters import Work
 from raftcoord.client.work.jobs import Jobs
-from raftcoord.errors import RaftcoordError
+from raftcoord.errors import CallerError, RaftcoordError, UpgradeUnfinished
 
 MAX_CLAIMS: Final = 4
 """Claims that wait at once, whatever the concurrency. A busy worker needs none."""
@@ -36,7 +31,7 @@ PICK_UP: Final = 2.0
 STOP_POLL: Final = 0.1
 """Seconds between checks of `stop`. A thread cannot wait for both an event and a future."""
 PAUSE: Final = 1.0
-"""Seconds without a new claim after the cluster has been unavailable."""
+"""Seconds without a new claim after the cluster has been unavailable or full."""
 CLEAN_UP_WAIT: Final = 1.0
 """Seconds for which the end of `work` waits until its withdrawn claims have left no run locked."""
 _log = logging.getLogger("raftcoord.sagas")
@@ -54,25 +49,20 @@ class Dispatcher:
         self._jobs = jobs
         self._claims: dict[Any, Holder] = {}
         self._clean_ups: list[Future[None]] = []
-        self._is_served = False
-        self._wanted_claims = 1  # one claim without a wait shows whether the cluster serves them
-        self._unrecorded: OrderedDict[str, Backoff] = OrderedDict()
+        self._wanted_claims = IDLE_CLAIMS
         self._is_closed = False
-        self._refused_at = -math.inf
         self._paused_at = -math.inf
 
     async def work(self, concurrency: int) -> None:
-        """Claim and execute runs until `stop` is set, or the cluster refuses a claim.
-
-        The caller must then list the runs. That works with an older node, and reports any other
-        cause, such as a missing permission. After a refusal, calls return at once for a while.
+        """Claim and execute runs until `stop` is set.
 
         Raises:
-            Misused: the client is closed.
+            CallerError: the cluster has refused a claim, or the client is closed.
+            UpgradeUnfinished: the cluster does not serve claims.
         """
         stop = self._attempts.stop
         try:
-            while not stop.is_set() and now() >= self._refused_at + PROBE_INTERVAL:
+            while not stop.is_set():
                 self._add_claims(concurrency)
                 if futures := [*self._claims, *self._jobs.futures()]:
                     await self._adapter.wait_for_any(futures, STOP_POLL)
@@ -92,7 +82,7 @@ class Dispatcher:
             self._claim(Holder(self._adapter, self._definition, self._wants_next))
 
     def _claim(self, holder: Holder) -> None:
-        claim = _claim_for_a_while(holder, WAIT if self._is_served else 0.0)
+        claim = _claim_for_a_while(holder)
         self._claims[self._adapter.watch(self._adapter.core.background.submit(claim))] = holder
 
     def _collect_claim(self, future: Any) -> None:
@@ -100,24 +90,19 @@ class Dispatcher:
         is_started = False
         try:
             future.result()
+        except (CallerError, UpgradeUnfinished):
+            raise
         except RaftcoordError as error:
-            self._claim_failed(error)
+            self._pause(error)
         else:
-            self._is_served = True
             is_started = self._start(holder)
             self._wanted_claims = MAX_CLAIMS if is_started else IDLE_CLAIMS
         finally:
             if not is_started:
                 self._retire(holder)
 
-    def _claim_failed(self, error: RaftcoordError) -> None:
-        if isinstance(error, Misused) and error.fields["reason"] == "closed":
-            raise error
-        if not is_transient(error):
-            self._refused_at = now()
-            self._is_served = False
-            self._wanted_claims = 1
-        elif now() >= self._paused_at + PAUSE:
+    def _pause(self, error: RaftcoordError) -> None:
+        if now() >= self._paused_at + PAUSE:
             self._paused_at = now()
             _log.warning(
                 "cannot claim the runs of %s; retrying: %s", self._definition.prefix, error
@@ -157,17 +142,10 @@ class Dispatcher:
 
     async def _execute(self, run: ClaimedRun) -> None:
         saga = self._adapter.client.attach(run.id)
-        saga._view = run.view
-        uid = run.view["uid"]
-        backoff = self._unrecorded.pop(uid, None) or Backoff(self._definition.steps)
-        if run.due is not None:
-            backoff.end_delay(run.view, run.due)
         try:
-            await self._attempts.execute(saga, run, backoff)
+            await self._attempts.execute(saga, run)
         except RaftcoordError as error:
             _log.warning("cannot continue %s; retrying: %s", saga._view.get("key"), error)
-        if backoff.has_unrecorded_failure() and not saga.finished:
-            put_bounded(self._unrecorded, uid, backoff)
 
     # The end.
 
@@ -185,8 +163,8 @@ class Dispatcher:
                 await self._adapter.wait_for_any([watched], max(deadline - now(), 0))
 
 
-async def _claim_for_a_while(holder: Holder, wait: float) -> None:
-    await holder.claim_due(wait)
+async def _claim_for_a_while(holder: Holder) -> None:
+    await holder.claim_due(WAIT)
     if (run := holder.run) is not None:
         asyncio.get_running_loop().call_later(PICK_UP, _give_back, holder, run)
 

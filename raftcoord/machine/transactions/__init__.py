@@ -29,7 +29,7 @@ To add an option that the cluster stores:
    `OptionFields.options` to which transactions it applies. Pass it to the command in
    `server.routes.transactions.begin`.
 4. Apply it in `server.saga_callbacks` for participants with a URL. For the steps of a `Saga`, apply
-   it in `client.sagas`, and in `server.gateway.saga_runs` if it affects when a run is due.
+   it in `client.sagas`, and in `server.runs.notes` if it affects when a run is due.
 5. Show it in `TransactionView` in `views`, `_options` in `server.routes.transactions.views`, and
    `Options` in `server.schemas.transactions`. A `Saga`'s workers read it there.
 6. Add it to `DeliveryOptions` or `StepOptions` in `client.options`, and a duration also to

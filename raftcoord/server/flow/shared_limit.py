@@ -23,6 +23,8 @@ Source: Choudhury, Hahne: Dynamic Queue Length Thresholds for Shared-Memory Pack
 from math import ceil, inf
 from typing import Final
 
+from raftcoord.errors import Overloaded
+
 RESERVE: Final = 1 / 4
 """Size of the reserve in proportion to the limit."""
 RESERVE_OF_FILES: Final = 32
@@ -92,3 +94,8 @@ class SharedLimit:
         self.used -= 1
         if rest := self._held.pop(identity) - 1:
             self._held[identity] = rest
+
+
+def too_many_waiters() -> Overloaded:
+    """Return the error for a request that would wait beyond this node's limit."""
+    return Overloaded("too many requests are waiting at this node; try again", retry_after=1)

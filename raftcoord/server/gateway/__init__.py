@@ -9,7 +9,7 @@
 - `early_rejection`: rejects acquires on held locks without a log entry.
 - `remaining`: the time that a lease has left when the response is sent.
 - `handoff_ages`: how long ring members have owed a handoff.
-- `saga_runs`: when the runs of a `Saga` last advanced.
+- `sent_claims`: releases the run of a claim whose caller has disconnected.
 - `read_batcher`: linearizable and stale reads.
 - `watches`: subscriptions to the change feed, to keys and to rings.
 - `request_ids`: client-supplied request ids and trace contexts.

@@ -2,8 +2,7 @@
 
 import asyncio
 
-from raftcoord.server.flow.shared_limit import SharedLimit
-from raftcoord.server.gateway.outcomes import too_many_waiters
+from raftcoord.server.flow.shared_limit import SharedLimit, too_many_waiters
 
 
 class DecisionWaiters:

@@ -61,11 +61,6 @@ def outcome_unknown(message: str, reason: str, key: str | None) -> OutcomeUnknow
     return OutcomeUnknown(f"{message}; {advice}", reason=reason, idempotency_key=key)
 
 
-def too_many_waiters() -> Overloaded:
-    """Return the error for a request that would wait beyond this node's limit."""
-    return Overloaded("too many requests are waiting at this node; try again", retry_after=1)
-
-
 def too_many() -> Overloaded:
     """Return the error for a request rejected because too many are pending."""
     return Overloaded(

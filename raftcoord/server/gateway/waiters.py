@@ -43,7 +43,7 @@ from raftcoord.machine.events import RequestId
 from raftcoord.machine.locks.locks import holder_of
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.server.credential_expiry import require_unexpired
-from raftcoord.server.flow.shared_limit import SharedLimit
+from raftcoord.server.flow.shared_limit import SharedLimit, too_many_waiters
 from raftcoord.server.gateway.early_rejection import is_contended, refusal
 from raftcoord.server.gateway.in_flight import Submission
 from raftcoord.server.gateway.outcomes import (
@@ -51,7 +51,6 @@ from raftcoord.server.gateway.outcomes import (
     CommandResult,
     OnDone,
     outcome_unknown,
-    too_many_waiters,
 )
 from raftcoord.server.gateway.pending_commands import PendingCommands
 

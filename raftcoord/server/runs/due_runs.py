@@ -14,19 +14,18 @@ Delays are computed from cluster time, but pass on the event loop's clock. They 
 import asyncio
 import math
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from operator import attrgetter
 from typing import Final
 
 from raftcoord.errors import LimitReached
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.table import LISTED
-from raftcoord.server.flow.shared_limit import SharedLimit
-from raftcoord.server.gateway.outcomes import too_many_waiters
-from raftcoord.server.runs.run_queue import Choice, Due, RunQueue
-from raftcoord.server.runs.saga_names import saga_prefixes
-from raftcoord.server.runs.saga_runs import SagaRuns
-from raftcoord.shared.saga_hooks import UNKNOWN_STEP_DELAY, calls_function
+from raftcoord.server.flow.shared_limit import SharedLimit, too_many_waiters
+from raftcoord.server.runs.names import saga_prefixes
+from raftcoord.server.runs.notes import SagaRuns
+from raftcoord.server.runs.queue import Choice, Due, RunQueue
+from raftcoord.server.runs.schedule import first_handover
 
 MAX_VERSIONS: Final = 8
 """Queues of one saga. Each has an entry for every unfinished run."""
@@ -49,21 +48,17 @@ class DueRuns:
     """The queues of one node.
 
     Args:
-        clock_lag: `Gateway.clock_lag`.
         limit: places, of which each queue and each waiting claim takes one.
 
     Attributes:
         waiters: the number of waiting claims.
     """
 
-    def __init__(
-        self, machine: Machine, runs: SagaRuns, clock_lag: Callable[[], int], limit: int
-    ) -> None:
+    def __init__(self, machine: Machine, runs: SagaRuns, limit: int) -> None:
         self.places = SharedLimit(limit)
         self.waiters = 0
         self._machine = machine
         self._runs = runs
-        self._clock_lag = clock_lag
         self._loop = asyncio.get_running_loop()
         self._skipped = 0.0
         self._queues: dict[str, dict[frozenset[str] | None, RunQueue]] = {}
@@ -201,17 +196,11 @@ class DueRuns:
             due_since: its place in a queue if it is due already; by default, the last.
         """
         record = self._machine.transactions.table[number]
-        now, time = self.now(), self._machine.clock + self._clock_lag()
-        ends = list(self._runs.handover_times(number, record))
+        now = self.now()
+        delays = self._runs.handover_delays(number, record)
         failures = self._runs.failures(number, record)
         for queue in queues:
-            delay, first = math.inf, ""
-            for step, end in ends:
-                seconds = max(end - time, 0) / 1000
-                if not queue.knows(step) and calls_function(step, record.decision):
-                    seconds += UNKNOWN_STEP_DELAY
-                if seconds < delay:
-                    delay, first = seconds, step
+            first, delay = first_handover(delays, record.decision, queue.steps)
             if self._machine.runs.is_closed(queue.prefix, number):
                 delay = max(delay, CLOSED_RECHECK)
             if first:

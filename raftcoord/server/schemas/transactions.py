@@ -82,9 +82,9 @@ class ClaimedRun(TypedDict):
 
     Attributes:
         token: the fencing token of its lock.
-        transaction: its state.
-        due: the participant whose function is due, whatever its backoff. Only a run that the
-            node has chosen has it.
+        transaction: its state, whose `calls` are the functions to call next.
+        due: the participant for which the node has chosen the run, if it has. A worker that lacks
+            its function reports a failure.
     """
 
     token: int
@@ -109,11 +109,14 @@ class Stepped(Decided):
         exact: this request has recorded a vote to commit for the current step, with its result.
             After any other vote, read the transaction.
         expires_in: seconds until an open run times out.
+        calls: the functions to call next, in that order. If an unfinished run lacks it, the run has
+            changed in another way too: read the transaction.
         next: present once the run is finished and released: the holder's next run, or null.
     """
 
     exact: bool
     expires_in: NotRequired[float]
+    calls: NotRequired[list[results.Call]]
     next: NotRequired[ClaimedRun | None]
 
 

@@ -10,7 +10,8 @@ from typing import Any
 from chaos import checkers
 from chaos.checkers import Violation
 from chaos.history import FOREVER, SECOND, Fault, History, Operation, Outcome
-from raftcoord.server.gateway.outcomes import too_many, too_many_waiters
+from raftcoord.server.flow.shared_limit import too_many_waiters
+from raftcoord.server.gateway.outcomes import too_many
 
 NODES = ("n1", "n2", "n3")
 _OVERLOADED: dict[str, Any] = {"slug": "overloaded", "status": 503}

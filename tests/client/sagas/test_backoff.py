@@ -1,17 +1,16 @@
 """All processes share the backoff of a failed step or undo, in virtual time."""
 
-from collections.abc import Callable, Iterator
-from itertools import count, pairwise
+from collections.abc import Callable
+from itertools import pairwise
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
-from raftcoord.client import Client, Forbidden, Message, Saga, StepRefused, TrackedTransaction
-from raftcoord.client.sagas import attempts, backoff, unfinished, worker
-from raftcoord.client.work import adapters
-from raftcoord.commands import COUNTED_FAILURES
+from raftcoord.client import Client, Message, Saga, StepRefused, TrackedTransaction
+from raftcoord.client.sagas import backoff, claims, worker
+from raftcoord.server.runs import schedule
+from raftcoord.testing import server
 from tests.client.harness import InspectedCluster
 
 
@@ -70,17 +69,6 @@ class Outage:
         return [round(later - earlier, 1) for earlier, later in pairwise(self.times)]
 
 
-class Stop(BaseException):
-    """Ends `work`."""
-
-
-@pytest.fixture
-def cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
-    monkeypatch.setattr(InspectedCluster, "_level", getattr(request, "param", COUNTED_FAILURES))
-    with InspectedCluster() as opened:
-        yield opened
-
-
 @pytest.fixture
 def clock(cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch) -> Clock:
     made, wait = Clock(cluster), TrackedTransaction.wait
@@ -89,41 +77,37 @@ def clock(cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch) -> Clock:
         made.pause(seconds)
         return wait(saga, 0, **until)
 
-    def run_job(adapter: adapters.BlockingAdapter, job: Any) -> Any:
-        adapter.execute(job)
-        return SimpleNamespace(done=lambda: True, cancelled=lambda: True, cancel=lambda: None)
-
+    # A `MemoryCluster` adds the time of its event loop to that of the cluster.
+    loop = SimpleNamespace(time=lambda: 0.0 if made.moves_cluster else made.time)
+    monkeypatch.setattr(server, "asyncio", SimpleNamespace(get_running_loop=lambda: loop))
     monkeypatch.setattr(TrackedTransaction, "wait", virtual_wait)
-    stop = SimpleNamespace(wait=made.pause, is_set=lambda: False)
-    monkeypatch.setattr(adapters.BlockingAdapter, "new_event", lambda _: stop)
-    monkeypatch.setattr(adapters.BlockingAdapter, "spawn", run_job)
+    monkeypatch.setattr(schedule, "SHORTEST_BACKOFF", 1.0)
     monkeypatch.setattr(backoff, "jitter", SimpleNamespace(uniform=max))
-    for module in (worker, backoff, unfinished):
+    for module in (worker, backoff):
         monkeypatch.setattr(module, "now", lambda: made.time)
     return made
 
 
-def work_until(saga: Saga, client: Client, clock: Clock, rival: Callable[[], bool]) -> None:
-    """Run `work`, and `rival` in each of its pauses, until that returns True."""
+@pytest.fixture
+def lost_reports(client: Client, monkeypatch: pytest.MonkeyPatch) -> set[int]:
+    """Return the numbers, from 1, of the reports of failures that will not reach the cluster."""
+    request, lost, sent = client._core.connection.request, set[int](), []
 
-    def check() -> None:
-        if rival():
-            raise Stop
+    def losing(method: str, target: str, *args: Any, **options: Any) -> Any:
+        if target.endswith("/failures"):
+            sent.append(target)
+            target = "/v1/unknown" if len(sent) in lost else target
+        return request(method, target, *args, **options)
 
-    clock.on_pause = check
-    with pytest.raises(Stop):
-        saga.work(client)
+    monkeypatch.setattr(client._core.connection, "request", losing)
+    return lost
 
 
-each_level = pytest.mark.parametrize(
-    "cluster", [COUNTED_FAILURES - 1, COUNTED_FAILURES], indirect=True
-)
 each_function = pytest.mark.parametrize("function", ["step", "undo"])
 
 
-@pytest.mark.parametrize("cluster", [3, COUNTED_FAILURES], indirect=True)
 @pytest.mark.parametrize("moves_cluster", [True, False])
-def test_run_follows_the_intervals_with_or_without_recorded_attempts(
+def test_run_follows_the_intervals_with_or_without_cluster_time(
     client: Client, clock: Clock, moves_cluster: bool
 ) -> None:
     outage, clock.moves_cluster = Outage(clock, 10), moves_cluster
@@ -147,19 +131,14 @@ def test_retries_follow_the_options_of_the_run(
     assert outage.gaps == gaps
 
 
-@each_level
 @each_function
-def test_a_worker_and_new_processes_share_one_backoff(
+def test_a_waiting_process_and_new_ones_share_one_backoff(
     client: Client, clock: Clock, function: str
 ) -> None:
     """It has more failures than the cluster keeps attempts."""
     outage = Outage(clock, 11, function, retry_interval=2, max_retry_interval=8)
-    work_until(
-        outage.process(),
-        client,
-        clock,
-        lambda: outage.process().run(client, key="42", wait=0).finished,
-    )
+    clock.on_pause = lambda: outage.process().run(client, key="42", wait=0)
+    assert outage.process().run(client, key="42").finished
     assert outage.gaps == [2, 4, *[8] * 9]
 
 
@@ -173,20 +152,19 @@ def test_the_interval_keeps_growing_when_each_attempt_is_in_a_new_process(
     assert outage.gaps == [round(0.1 * 2**doublings, 1) for doublings in range(10)]
 
 
-@each_level
 def test_a_waiting_run_rechecks_after_another_process_has_failed(
     client: Client, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The rival attempts between this process's read and its lock."""
-    outage, lock = Outage(clock, 2, retry_interval=3, vote_attempts=3), client.lock
+    outage, claim = Outage(clock, 2, retry_interval=3, vote_attempts=3), claims.Holder.claim_by_id
 
-    def overtaken(*names: str, **options: Any) -> Any:
+    def overtaken(holder: claims.Holder, number: int) -> Any:
         if len(outage.times) == 1:
-            monkeypatch.setattr(client, "lock", lock)
+            monkeypatch.setattr(claims.Holder, "claim_by_id", claim)
             outage.process().run(client, key="42", wait=0)
-        return lock(*names, **options)
+        return claim(holder, number)
 
-    monkeypatch.setattr(client, "lock", overtaken)
+    monkeypatch.setattr(claims.Holder, "claim_by_id", overtaken)
     assert outage.process().run(client, key="42").decision == "commit"
     assert outage.gaps == [3, 6]
 
@@ -196,13 +174,6 @@ def test_repeated_calls_need_no_advance(client: Client, clock: Clock) -> None:
     saga = outage.process()
     while not saga.run(client, key="42", wait=0).finished:
         clock.pause(1)
-    assert outage.gaps == [3, 6]
-
-
-def test_work_needs_no_advance(client: Client, clock: Clock) -> None:
-    outage, clock.moves_cluster = Outage(clock, 2, retry_interval=3), False
-    outage.process().run(client, wait=0)
-    work_until(outage.process(), client, clock, lambda: len(outage.times) == 3)
     assert outage.gaps == [3, 6]
 
 
@@ -221,31 +192,16 @@ def test_a_requested_retry_skips_one_delay(client: Client, clock: Clock, functio
     assert outage.gaps == [worker.RETRY_POLL, 200]
 
 
-def test_an_unrecorded_failure_delays_its_process_until_the_next_requested_retry(
-    client: Client, clock: Clock, monkeypatch: pytest.MonkeyPatch
+@each_function
+def test_an_unreported_failure_delays_its_process_until_a_report_succeeds(
+    client: Client, clock: Clock, lost_reports: set[int], function: str
 ) -> None:
-    request = client._core.connection.request
-
-    def without_reports(method: str, target: str, *args: Any, **options: Any) -> Any:
-        return request(method, target.replace("/failures", "/unknown"), *args, **options)
-
-    outage = Outage(clock, 3, retry_interval=10)
+    lost_reports.update({1, 2, 3, 5})
+    outage = Outage(clock, 5, function, retry_interval=10, max_retry_interval=30)
     saga = outage.process()
-    saga.run(client, key="42", wait=0).retry()
-    monkeypatch.setattr(client._core.connection, "request", without_reports)
-    saga.run(client, key="42", wait=25).retry()
-    saga.run(client, key="42")
-    assert outage.gaps == [0, 20, 5]
-
-
-def test_work_backs_off_if_the_cluster_rejects_its_votes(
-    client: Client, clock: Clock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    outage = Outage(clock, 0)
-    client.saga({"pay": None}, key="steps/order/42")
-    monkeypatch.setattr(TrackedTransaction, "vote", Mock(side_effect=Forbidden("no rule")))
-    work_until(outage.process(), client, clock, lambda: len(outage.times) == 4)
-    assert outage.gaps == [1, 2, 4]
+    while not saga.run(client, key="42", wait=3).finished:
+        pass
+    assert outage.gaps == [10, 20, 30, 10, 10]
 
 
 def test_a_failing_undo_does_not_delay_those_that_a_dead_process_left(
@@ -271,51 +227,24 @@ def test_a_failing_undo_does_not_delay_those_that_a_dead_process_left(
 
 
 @each_function
-def test_a_process_of_an_older_version_leaves_a_new_step_to_the_others(
-    client: Client, clock: Clock, function: str
+def test_run_leaves_a_function_that_it_lacks_to_the_others(
+    client: Client, clock: Clock, caplog: pytest.LogCaptureFixture, function: str
 ) -> None:
-    outage, older = Outage(clock, 2, function, retry_interval=3), Saga("order")
+    outage, older = Outage(clock, 1, function), Saga("order")
     older.step(print)
-    saga, polls = outage.process(), count()
-    run = saga.run(client, key="42", wait=0)
-
-    def poll_rarely() -> bool:
-        return next(polls) % 5 == 4 and saga.run(client, key="42", wait=0).finished
-
-    work_until(older, client, clock, poll_rarely)
-    run.wait(0)
-    assert [attempt["text"] for attempt in run.attempts["pay"]] == ["OSError"] * 2
+    outage.process().run(client, key="42", wait=0)
+    run = older.run(client, key="42", wait=60)
+    assert [attempt["text"] for attempt in run.attempts["pay"]] == ["OSError"]
+    assert caplog.text.count("this process has no step or hook 'pay'") == 1
+    assert outage.process().run(client, key="42", wait=0).finished
 
 
-@pytest.mark.parametrize("locked", [range(0), range(1, 16), range(10, 40)])
-def test_a_step_that_no_process_has_fails_once_it_has_been_unlocked_for_a_while(
-    cluster: InspectedCluster, client: Client, clock: Clock, locked: range
+def test_a_saga_remembers_a_bounded_number_of_unreported_failures(
+    client: Client, clock: Clock, lost_reports: set[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Another process holds the lock in some seconds, as a dead one does for its `ttl`."""
-    run, saga = client.saga({"removed": None}, key="steps/order/42"), Saga("order")
-    saga.step(print)
-
-    def has_failed() -> bool:
-        if locked and clock.time == locked.start:
-            grants.append(other.lock("steps/order/1", ttl=600).acquire())
-        elif locked and clock.time == locked.stop:
-            grants.pop().release()
-        run.wait(0)
-        return bool(run.attempts["removed"])
-
-    grants = []
-    with cluster.client() as other:
-        work_until(saga, client, clock, has_failed)
-    assert clock.time == locked.stop + backoff.UNKNOWN_STEP_DELAY + worker.POLL
-
-
-def test_a_saga_remembers_a_bounded_number_of_runs(
-    client: Client, clock: Clock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(attempts, "MAX_LEFT", 2)
-    outage, clock.moves_cluster = Outage(clock, 3), False
-    saga = outage.process()
+    monkeypatch.setattr(backoff, "MAX_REMEMBERED", 2)
+    lost_reports.update({1, 2, 3})
+    saga = Outage(clock, 3).process()
     for key in "abc":
         saga.run(client, key=key, wait=0)
-    clock.pause(1)
-    assert [saga.run(client, key=key, wait=0).finished for key in "cba"] == [True, True, False]
+    assert [saga.run(client, key=key, wait=0).finished for key in "cba"] == [False, False, True]

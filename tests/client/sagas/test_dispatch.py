@@ -11,11 +11,11 @@ import pytest
 
 from raftcoord.client import Forbidden, Saga, StepRefused
 from raftcoord.client.extensions import request
-from raftcoord.client.sagas import attempts, beginning, claims, dispatch, worker
+from raftcoord.client.sagas import attempts, backoff, claims, dispatch
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.commands import RUN_CLAIMS, ClaimRun, Envelope, RaiseLevel, encode
-from raftcoord.errors import OutcomeUnknown
-from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
+from raftcoord.commands import ClaimRun, Envelope, encode
+from raftcoord.errors import LimitReached, Malformed, OutcomeUnknown, UpgradeUnfinished
+from tests.client.harness import WAIT_TIMEOUT
 from tests.client.sagas.helpers import Hooked, Order
 from tests.cluster.harness import wait_for
 
@@ -103,7 +103,7 @@ def test_a_backlog_costs_one_request_for_each_function(
     ],
 )
 def test_run_returns_what_a_read_would(driver, script):
-    """It derives the view from its own requests."""
+    """Its view has only its own reports and their responses."""
 
     def seen(run):
         attempts = {name: len(each) for name, each in run.attempts.items()}
@@ -230,20 +230,13 @@ def test_a_worker_whose_event_loop_is_blocked_gives_its_runs_back(cluster, clien
         async with cluster.async_client() as other:
             stop = asyncio.Event()
             job = asyncio.create_task(blocked.work(other, concurrency=1, stop=stop))
-            await asyncio.to_thread(wait_for, has_second_claim, "a claim that waits")
+            await asyncio.to_thread(await_claims, cluster)
             run = blocked.start(client)  # from here on, the loop is blocked
             with working(healthy, client):
                 assert finish(run) == "commit"
             stop.set()
             await job
 
-    def has_second_claim():
-        return len(waits) == 2 and cluster.do(lambda server: server.gateway.due_runs.waiters)
-
-    waits, claim_due = [], claims.Holder.claim_due
-    monkeypatch.setattr(
-        claims.Holder, "claim_due", lambda self, wait: waits.append(wait) or claim_due(self, wait)
-    )
     asyncio.run(main())
     assert (blocked.calls, healthy.calls) == ("", "x")
 
@@ -424,27 +417,47 @@ def test_a_worker_without_any_rule_still_fails_at_once(cluster, client):
             Order().work(other)
 
 
-def test_a_worker_changes_to_claims_when_the_level_rises(monkeypatch, sent):
-    monkeypatch.setattr(InspectedCluster, "_level", RUN_CLAIMS - 1)
-    monkeypatch.setattr(worker, "POLL", 0.01)
-    for module in dispatch, beginning:
-        monkeypatch.setattr(module, "PROBE_INTERVAL", 0.05)
+CALLS = {
+    "run": lambda order, client: order.run(client, key="eu-1"),
+    "work": lambda order, client: order.work(client),
+    "work once": lambda order, client: order.work(client, once=True),
+}
+
+
+@pytest.mark.parametrize("call", [*CALLS, "start"])
+def test_a_cluster_without_the_routes_of_runs_is_an_error(client, monkeypatch, call):
+    order, send = Order(), ClusterConnection.request
+    order.start(client)
+
+    def without_routes(connection, method, target, *arguments, **options):
+        return send(connection, method, target.replace("/runs", "/unknown"), *arguments, **options)
+
+    monkeypatch.setattr(ClusterConnection, "request", without_routes)
+    with pytest.raises(UpgradeUnfinished, match=r"POST /v1/runs.* upgrade all nodes"):
+        CALLS.get(call, Order.start)(order, client)
+    assert order.calls == ""
+
+
+def test_a_worker_outlasts_a_full_cluster(client, monkeypatch, caplog):
+    errors, send = [LimitReached("full")], ClusterConnection.request
+
+    async def full(connection, method, target, *arguments, **options):
+        if target == claims.CLAIM and errors:
+            raise errors.pop()
+        return await send(connection, method, target, *arguments, **options)
+
+    monkeypatch.setattr(ClusterConnection, "request", full)
+    monkeypatch.setattr(dispatch, "PAUSE", 0.01)
     order = Order()
-    with InspectedCluster() as cluster, cluster.client() as client, working(order, client):
-        assert finish(order.start(client)) == "commit"
-        assert (sent["votes"], sent["steps"]) == (3, 0)
-        rise = encode(Envelope("test", 1, 0, 0, "", RaiseLevel(RUN_CLAIMS)))
-        cluster.do(lambda server: server.node.append(rise))
-        await_claims(cluster)
-        assert finish(order.start(client)) == "commit"
-        assert (sent["votes"], sent["steps"]) == (3, 3)
-
-
-def test_a_saga_whose_prefix_is_too_long_for_a_claim_still_runs(client):
-    order = Order(name="o" * 240)
-    assert order.run(client, key="1").finished
     with working(order, client):
-        assert finish(order.start(client, key="2")) == "commit"
+        assert finish(order.start(client)) == "commit"
+    assert "retrying: full" in caplog.text
+
+
+def test_a_name_that_is_too_long_for_a_claim_is_refused_at_once(client):
+    assert Order(name="o" * 231).run(client, key="1").finished
+    with pytest.raises(Malformed, match="239 bytes"):
+        Order(name="o" * 232)
 
 
 def test_an_idle_worker_has_one_short_claim(cluster, client, monkeypatch):
@@ -468,21 +481,43 @@ def test_an_idle_worker_has_one_short_claim(cluster, client, monkeypatch):
     assert set(begun[count:]) == {(1, 1)}
 
 
-def test_run_needs_only_the_permission_for_its_own_key(cluster, client, sent, monkeypatch):
-    monkeypatch.setattr(beginning, "PROBE_INTERVAL", HOUR)
+def identity_with(cluster, client, rules):
+    """Enable access control, and return a client whose rules are these (verb, kind, prefix)."""
     admin = request(client, "POST", "/v1/access:begin", {"identity": "admin"}).value["credential"]
-    rules = [
-        {"verb": "write", "kind": "transactions", "prefix": "steps/order/eu-"},
-        {"verb": "write", "kind": "locks", "prefix": "steps/order/"},
-    ]
+    listed = [dict(zip(("verb", "kind", "prefix"), rule, strict=True)) for rule in rules]
     with cluster.client(credential=admin) as operator:
-        request(operator, "PUT", "/v1/roles/eu", {"rules": rules})
+        request(operator, "PUT", "/v1/roles/eu", {"rules": listed})
         request(operator, "PUT", "/v1/identities/eu", {"roles": ["eu"]})
         created = request(operator, "POST", "/v1/identities/eu/credentials", {})
-    with cluster.client(credential=created.value["credential"]) as other:
-        for key in "eu-1", "eu-2":
-            assert Order(name="order").run(other, key=key).decision == "commit"
-    assert sent["runs:claim"] == 1, "each denial is a line in the audit log"
+    return cluster.client(credential=created.value["credential"])
+
+
+def test_the_two_documented_rules_are_enough(cluster, client):
+    order = Order("x", "order", {"prefix": "shop/", "retry_interval": 0.01}, x=[OSError()])
+    rules = [("write", kind, "shop/steps/order/") for kind in ("transactions", "locks")]
+    with identity_with(cluster, client, rules) as other:
+        assert order.run(other).finished
+        run = order.start(other)
+        order.work(other, once=True)
+        assert run.wait(0) == "commit"
+        with working(order, other):
+            assert finish(order.start(other)) == "commit"
+
+
+@pytest.mark.parametrize("call", CALLS)
+@pytest.mark.parametrize(("keys", "lock_names"), [("eu-", ""), ("", "other")])
+def test_a_refused_claim_names_both_rules(cluster, client, call, keys, lock_names):
+    order = Order(name="order")
+    order.start(client, key="eu-1")
+    rules = [
+        ("read", "transactions", "steps/order/"),
+        ("write", "transactions", f"steps/order/{keys}"),
+        ("write", "locks", f"steps/order/{lock_names}"),
+    ]
+    with identity_with(cluster, client, rules) as other, pytest.raises(Forbidden) as raised:
+        CALLS[call](order, other)
+    assert "`write transactions steps/order/` and `write locks steps/order/`" in str(raised.value)
+    assert order.calls == ""
 
 
 def test_an_unrecorded_failure_delays_the_worker_that_saw_it(cluster, client, monkeypatch):
@@ -514,7 +549,7 @@ def test_late_results_are_dropped_only_when_their_runs_have_finished(cluster, cl
     def refund(message):
         refunded.append(message.results.get("x"))
 
-    monkeypatch.setattr(attempts, "MAX_LEFT", 2)
+    monkeypatch.setattr(backoff, "MAX_REMEMBERED", 2)
     monkeypatch.setattr(attempts, "UNCHECKED_RESULTS", 2)
     kept, refunded, execute = [], [], attempts.Attempts.execute
 

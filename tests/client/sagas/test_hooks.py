@@ -6,8 +6,6 @@ import pytest
 
 from raftcoord.client import Malformed, Saga, StepRefused
 from raftcoord.client.extensions import request
-from raftcoord.client.sagas import backoff, worker
-from raftcoord.server.routes import console
 from tests.client.sagas.helpers import Hooked, Order
 
 HOUR = 3_600
@@ -110,13 +108,13 @@ def test_stop_leaves_the_next_hook_to_another_worker(client, running, before, af
     assert order.calls == after
 
 
-def test_worker_that_lacks_a_hook_records_that_after_a_delay(client, monkeypatch):
+def test_worker_that_lacks_a_hook_executes_the_steps_and_names_the_hook(client):
     Hooked().start(client, key="1")
     former = Order("xb", name="order")
     run = former.run(client, key="1", wait=0)
     assert (former.calls, run.decision, run.attempts["(on_commit) m"]) == ("xb", "commit", [])
-    monkeypatch.setattr(backoff, "UNKNOWN_STEP_DELAY", 0)
-    run = former.run(client, key="1", wait=0)
+    former.work(client, once=True)
+    run.wait(0)
     assert "retired=True" in run.attempts["(on_commit) m"][-1]["text"]
 
 
@@ -131,28 +129,6 @@ def test_health_expects_no_worker_while_on_abort_waits_for_an_undos_backoff(clus
     assert problems() == []
     cluster.advance(HOUR)
     assert problems() == ["b"]
-
-
-@pytest.mark.usefixtures("without_claims")
-@pytest.mark.parametrize(
-    ("version", "kind", "warnings"),
-    [("0.7.0", Hooked, 1), ("0.7.0", Order, 0), ("0.8.0", Hooked, 0), ("0.10.1", Hooked, 0)],
-)
-def test_worker_warns_once_of_a_node_that_lets_old_workers_skip_hooks(
-    client, monkeypatch, caplog, version, kind, warnings
-):
-    monkeypatch.setattr(console, "__version__", version)
-    monkeypatch.setattr(worker, "POLL", 0.001)
-    order, stop = kind(), threading.Event()
-    working = threading.Thread(target=order.work, args=[client], kwargs={"stop": stop})
-    working.start()
-    try:
-        for _ in range(3):
-            assert order.start(client).wait(60, until="finished") == "commit"
-    finally:
-        stop.set()
-        working.join()
-    assert caplog.text.count(f"version {version}") == warnings
 
 
 def test_saga_has_one_on_abort_beside_retired_ones(client):

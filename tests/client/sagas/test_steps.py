@@ -16,8 +16,8 @@ from unittest.mock import DEFAULT, Mock
 import pytest
 
 from raftcoord.client import Client, Malformed, Message, Saga, StepRefused
-from raftcoord.client.sagas import backoff, worker
-from raftcoord.commands import RUN_CLAIMS
+from raftcoord.client.sagas import worker
+from raftcoord.server.retries import Backoff
 from tests.client.harness import WAIT_TIMEOUT, Driver, InspectedCluster
 from tests.client.sagas.helpers import Order
 from tests.released import ROOT
@@ -25,8 +25,7 @@ from tests.released import ROOT
 
 @pytest.fixture(autouse=True)
 def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(backoff, "MIN_BACKOFF", 0.002)
-    monkeypatch.setattr(backoff, "UNKNOWN_STEP_DELAY", 0)
+    monkeypatch.setattr(Backoff, "interval", lambda backoff, failures: backoff.first / 500)
     monkeypatch.setattr(worker, "POLL", 0.002)
 
 
@@ -46,24 +45,16 @@ def test_failures_are_retried_and_refusals_undone(driver: Driver) -> None:
 
 
 @pytest.mark.parametrize(
-    ("level", "refusals", "calls", "requests"),
+    ("refusals", "calls", "requests"),
     [
-        (RUN_CLAIMS, 0, "xb", 3),  # the claim, and one for each function
-        (RUN_CLAIMS, 2, "xbBX", 6),  # and a read after the refusal
-        (RUN_CLAIMS - 1, 0, "xb", 7),  # one read; per step a vote, a read and an acknowledgement
-        (RUN_CLAIMS - 1, 2, "xbBX", 7),
+        (0, "xb", 3),  # the claim, and one for each function
+        (2, "xbBX", 6),  # and a read after the refusal
     ],
 )
 def test_a_crash_before_any_request_is_recovered(
-    monkeypatch: pytest.MonkeyPatch, level: int, refusals: int, calls: str, requests: int
+    client: Client, monkeypatch: pytest.MonkeyPatch, refusals: int, calls: str, requests: int
 ) -> None:
-    monkeypatch.setattr(InspectedCluster, "_level", level)
-    with InspectedCluster() as cluster, cluster.client() as client:
-        _crash_before_each_request(client, monkeypatch, level, refusals, calls, requests)
-
-
-def _crash_before_each_request(client, monkeypatch, level, refusals, calls, requests):
-    counted = ("/v1/transactions/", "/v1/runs:claim")[: 1 + (level >= RUN_CLAIMS)]
+    counted = ("/v1/transactions/", "/v1/runs:claim")
     request, left = client._core.connection.request, 0
 
     def crashing(method: str, target: str, *args: Any, **options: Any) -> Any:
@@ -160,7 +151,7 @@ def test_a_removed_step_is_never_skipped(
     new = Order("nxc")
     cluster.advance(1)
     assert (new.run(client, key="k", wait=0).id, new.calls) == (run.id, "")
-    assert "no step 'b'" in caplog.text
+    assert "no step or hook 'b'" in caplog.text
     run.rollback()
     new.work(client, once=True)
     assert (run.wait(0, until="finished"), new.calls) == (None, "X")
@@ -227,21 +218,6 @@ def test_a_long_error_leaves_room_for_its_note(client: Client) -> None:
     assert attempt["text"].endswith("x\nrun recovery")
 
 
-def test_steps_work_with_a_node_that_lacks_failures_and_dropped_results(
-    client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    request = client._core.connection.request
-
-    def older(method: str, target: str, body: Any = None, **options: Any) -> Any:
-        target = target.replace("/failures", "/unknown")
-        body = {"unknown": 1} if body and "result_dropped" in body else body
-        return request(method, target, body, **options)
-
-    monkeypatch.setattr(client._core.connection, "request", older)
-    order = Order(x=[OSError(), "x" * 20_000])
-    assert (order.run(client).decision, order.calls) == ("commit", "xxbc")
-
-
 def test_no_undo_overtakes_a_failing_one_in_order(client: Client) -> None:
     order = Order(c=[StepRefused()], B=[OSError(), OSError()], options={"undo": "in_order"})
     assert (order.run(client).finished, order.calls) == (True, "xbcCBBBX")
@@ -255,7 +231,7 @@ def test_stuck_sagas_do_not_block_the_worker(
     def begin(name: str) -> Any:
         return client.saga({name: None}, key=f"steps/order/{name}")
 
-    monkeypatch.setattr(backoff, "MIN_BACKOFF", 300)
+    monkeypatch.setattr(Backoff, "interval", lambda backoff, failures: 300)
     resume = threading.Event()
     order = Order("hfab", "order", h=[lambda _: resume.wait(WAIT_TIMEOUT)], f=[OSError()])
     hanging, failing = begin("h"), begin("f")

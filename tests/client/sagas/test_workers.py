@@ -8,7 +8,7 @@ import pytest
 
 from raftcoord.client import AsyncClient, Malformed, Saga, StepRefused
 from raftcoord.client.extensions import request
-from raftcoord.client.sagas import attempts, unfinished, worker
+from raftcoord.client.sagas import attempts
 from raftcoord.errors import TransactionExists
 from raftcoord.testing.plugin import raftcoord_client, raftcoord_cluster
 from tests.client.sagas.helpers import Order
@@ -163,33 +163,3 @@ def test_a_function_that_ends_after_its_run_was_forgotten_logs_an_error(
     (record,) = [each for each in caplog.records if each.levelname == "ERROR"]
     assert record.getMessage().startswith(f"{subject} of steps/an ä+order/1 has ended after")
     assert "X" not in order.calls, "the operator has undone it"
-
-
-@pytest.mark.usefixtures("without_claims")
-def test_waiting_runs_are_not_listed_again_for_each_new_one(raftcoord_client, monkeypatch):
-    monkeypatch.setattr(worker, "POLL", 0.001)
-    monkeypatch.setattr(unfinished, "LISTED_PER_SECOND", 0.001)
-    listed = []
-    fetch = unfinished.Unfinished.fetch
-
-    async def counting(*arguments, **options):
-        views = await fetch(*arguments, **options)
-        listed.extend(views)
-        return views
-
-    monkeypatch.setattr(unfinished.Unfinished, "fetch", counting)
-    order = Order("x", options={"retry_interval": 600}, x=[KeyError()] * 5)
-    waiting = [order.run(raftcoord_client, wait=0).id for _ in range(5)]
-    stop = threading.Event()
-    with ThreadPoolExecutor() as pool:
-        working = pool.submit(order.work, raftcoord_client, stop=stop)
-        try:
-            for _ in range(3):
-                assert order.start(raftcoord_client).wait(60, until="finished") == "commit"
-            assert [listed.count(number) for number in waiting] == [1] * 5
-            raftcoord_client.attach(waiting[0]).retry()
-            monkeypatch.setattr(unfinished, "LISTED_PER_SECOND", 4)  # a full list is now due
-            assert raftcoord_client.attach(waiting[0]).wait(60) == "commit"
-        finally:
-            stop.set()
-        working.result()

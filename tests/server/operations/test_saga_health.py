@@ -12,7 +12,7 @@ import pytest
 from raftcoord.client import Client
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.operations.health import sagas
-from raftcoord.server.runs.saga_names import FORGETTING
+from raftcoord.server.runs.names import FORGETTING
 from tests.client.harness import InspectedCluster
 from tests.memory import kept_entries
 from tests.server.operations.health_helpers import configure

@@ -5,8 +5,7 @@ from typing import Any
 
 import pytest
 
-from raftcoord.server.runs.saga_runs import SPREAD_LEASES
-from raftcoord.shared.saga_hooks import UNKNOWN_STEP_DELAY
+from raftcoord.server.runs.schedule import SPREAD_LEASES, UNKNOWN_STEP_DELAY
 from tests.server.harness import sent
 from tests.server.saga_runs.helpers import PREFIX, Cluster, in_cluster, number_of
 
@@ -291,17 +290,6 @@ async def test_stop_of_the_node_ends_the_wait(cluster: Cluster) -> None:
     await cluster.sleep()
     assert claim.result() is None
     assert (await cluster.claim(wait=60))["reason"] == "stopping"
-
-
-@in_cluster(level=8)
-async def test_below_level_9_a_run_begins_but_cannot_be_claimed(cluster: Cluster) -> None:
-    number = await cluster.begin()
-    assert b"for_workers" not in cluster.node.entries[-1]
-    cluster.node.entries.clear()
-    assert (
-        (await cluster.claim())["type"] == (await cluster.claim(id=number))["type"] == "not-found"
-    )
-    assert cluster.node.entries == []
 
 
 @in_cluster()

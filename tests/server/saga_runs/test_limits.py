@@ -8,7 +8,7 @@ import pytest
 from raftcoord.server.routes.transactions.runs import MAX_PREFIX, MAX_STEPS
 from raftcoord.server.runs import due_runs
 from raftcoord.server.runs.due_runs import IDLE_QUEUE, MAX_VERSIONS
-from raftcoord.server.runs.run_queue import Due, RunQueue
+from raftcoord.server.runs.queue import Due, RunQueue
 from tests.server.saga_runs.helpers import PREFIX, Cluster, in_cluster, number_of
 
 

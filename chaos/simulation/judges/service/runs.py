@@ -23,7 +23,7 @@ from chaos.simulation.judges.service.sagas import SLOWEST_CLOCK
 from chaos.simulation.violation import Violation
 from raftcoord.commands import ClaimRun, Part, StepRun, decode
 from raftcoord.machine.machine import Machine
-from raftcoord.server.runs.run_queue import RunQueue
+from raftcoord.server.runs.queue import RunQueue
 
 _part = msgspec.msgpack.Decoder(Part).decode
 

@@ -1,5 +1,4 @@
 // The lock of a `Saga`'s run, which tells whether a process is executing it.
-// `saga_names.py` has the same rules for the names.
 
 import { h } from "../dom.js";
 import { Refused, ask, look, path } from "../node.js";
@@ -30,12 +29,7 @@ export function currentStep(one) {
 }
 
 /** Return the names that a run's lock can have; none for any other transaction. */
-export function lockNames({ id, key = "", ask: kind, decide, participants }) {
-  const hasUrls = Object.values(participants).some((part) => part.callback);
-  if (kind !== "in_order" || decide !== "auto" || hasUrls) return [];
-  const matches = [...key.matchAll(/(?=(steps\/[^/]+\/))/g)];
-  return matches.map((match) => `${key.slice(0, match.index)}${match[1]}${id}`);
-}
+export const lockNames = (one) => one.locks ?? [];
 
 /** Return whether a transaction is the run of a `Saga`. */
 export const isRun = (one) => lockNames(one).length > 0;

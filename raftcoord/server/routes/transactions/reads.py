@@ -33,8 +33,13 @@ from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.transactions.problems import Problems, Wanted
-from raftcoord.server.routes.transactions.views import may_read_transaction, view_of
-from raftcoord.server.runs.saga_names import saga_infix, saga_of
+from raftcoord.server.routes.transactions.views import (
+    add_saga,
+    add_schedule,
+    may_read_transaction,
+    view_of,
+)
+from raftcoord.server.runs.names import saga_infix, saga_of
 from raftcoord.server.schemas import transactions as schemas
 
 GUARD_BYTES = 2_048
@@ -85,7 +90,10 @@ async def _read(
         if context.machine.founding.skipped_transaction(number):
             raise errors.unknown(number)
         view = view_of(context, request.caller, context.machine.transactions.get(number))
-        return with_holders(context, view)
+        add_saga(view)
+        if "saga" in view:
+            add_schedule(context, view)
+        return view
 
     try:
         return await read(context, params, query, priority=priority)
@@ -95,13 +103,6 @@ async def _read(
             raise
         linearizable = ReadQuery(min_revision=params.min_revision)
         return await read(context, linearizable, query, priority=priority)
-
-
-def with_holders(context: AppContext, view: schemas.Transaction) -> schemas.Transaction:
-    """Add to the view of an open run how often it has been locked, if this node knows that."""
-    if view["decision"] is None and (holders := context.gateway.saga_runs.holders(view["id"])):
-        view["holders"] = holders
-    return view
 
 
 class _Filters(PageQuery):
@@ -163,6 +164,7 @@ async def list_transactions(context: AppContext, request: Request, params: _List
 
     def view(row: TransactionView) -> schemas.Transaction:
         entry = view_of(context, request.caller, row)
+        add_saga(entry)
         if problems and (found := problems.of(row)):
             entry["problems"] = found
         return entry

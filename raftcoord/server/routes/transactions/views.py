@@ -27,6 +27,7 @@ from raftcoord.server.context import (
 )
 from raftcoord.server.handling.request import Request
 from raftcoord.server.retries import Backoff
+from raftcoord.server.runs.names import lock_names, saga_of
 from raftcoord.server.schemas import transactions as schemas
 from raftcoord.shared import results
 
@@ -145,12 +146,13 @@ def view_of(
     for field in ("reason", "key", "session", "meta", "ask", "uid", "step"):
         if (value := getattr(transaction, field)) is not None:
             view[field] = value
-    shown = [guard.api_fields() for guard in transaction.guards]
-    guards = [one for one in shown if may_read(context, caller, one)]
-    if guards:
-        view["guards"] = guards
-    if transaction.guard is not None and (failed := transaction.guard.api_fields()) in guards:
-        view["guard"] = failed
+    if transaction.guards:
+        shown = [guard.api_fields() for guard in transaction.guards]
+        guards = [one for one in shown if may_read(context, caller, one)]
+        if guards:
+            view["guards"] = guards
+        if transaction.guard is not None and (failed := transaction.guard.api_fields()) in guards:
+            view["guard"] = failed
     if transaction.expires_in is not None:
         view["expires_in"] = seconds_left(context, transaction.expires_in)
     if transaction.age is not None:
@@ -162,3 +164,21 @@ def view_of(
     if transaction.shrunk:
         view["shrunk"] = True
     return view
+
+
+def add_saga(view: schemas.Transaction) -> None:
+    """Add to the view of a run the names of its saga and its lock."""
+    if (locks := lock_names(view)) and (saga := saga_of(view["key"])):
+        view["saga"] = saga
+        view["locks"] = locks
+
+
+def add_schedule(context: AppContext, view: schemas.Transaction) -> None:
+    """Add to the view of a run what the holder of its lock needs to continue it."""
+    number, runs = view["id"], context.gateway.saga_runs
+    record = context.machine.transactions.find(number)  # like the view, it shows a timeout at once
+    if record is None or record.forget_at is not None or record.forgotten:
+        return
+    view["calls"] = runs.schedule.calls(number, record)
+    if record.decision is None and (holders := runs.holders(number)):
+        view["holders"] = holders

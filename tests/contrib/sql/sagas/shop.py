@@ -23,7 +23,6 @@ from unittest.mock import patch
 from raftcoord.client import Message, Saga, StepRefused
 from raftcoord.client.sagas import dispatch
 from raftcoord.client.transport.cluster import ClusterConnection
-from raftcoord.commands import RUN_CLAIMS
 from raftcoord.contrib import sql
 from raftcoord.shared.coroutines import complete
 from raftcoord.testing import MemoryCluster
@@ -40,13 +39,12 @@ MAX_PASSES = 5
 WITH_DB = "reserve", "release", "ship", "cancel"
 WRITES = "claim", "votes", "acks", "failures"
 Hooks = Literal["active", "retired", "absent"]
-Mode = Literal["by id", "waiting", "next", "level 8"]
+Mode = Literal["by id", "waiting", "next"]
 """How the worker gets an order.
 
 - `by id`: it lists the runs and claims each one, like `work(once=True)` and `Saga.run`.
 - `waiting`: the cluster chooses the run of its claim, as for `raftcoord worker`.
 - `next`: likewise, but the order comes in the response to the last step of another run.
-- `level 8`: it lists and locks the runs, and sends votes and acknowledgements instead of steps.
 """
 
 
@@ -342,15 +340,11 @@ class Shop:
         assert ("refused" if order.has_charged else "done") not in order.outcomes, order
 
 
-class _Level8(MemoryCluster):
-    _level = RUN_CLAIMS - 1
-
-
-def _subject_of(verb: str, mode: Mode, body: Any = None) -> str | None:
+def _subject_of(verb: str, body: Any = None) -> str | None:
     """Return the subject of the points around a request, or None if it has none."""
     if verb == "runs:claim":
-        # Timers decide when a client probes an older cluster, or checks for a stray run.
-        return None if mode == "level 8" or body.get("id") == 0 else "claim"
+        # Timers decide when a client checks for a stray run.
+        return None if body.get("id") == 0 else "claim"
     if verb == "steps":
         return f"{'votes' if 'vote' in body else 'acks'} {body['participant']}"
     if verb in WRITES:
@@ -367,7 +361,7 @@ def open_shop(
 
     async def with_points(self: Any, method: str, target: str, *given: Any, **options: Any) -> Any:
         verb = target.rpartition("/")[2]
-        if (subject := _subject_of(verb, mode, *given)) is None:
+        if (subject := _subject_of(verb, *given)) is None:
             return await request(self, method, target, *given, **options)
         shop.on_write()
         shop.order.routes.add(verb)
@@ -384,7 +378,7 @@ def open_shop(
         return response
 
     with ExitStack() as stack:
-        cluster = stack.enter_context(_Level8() if mode == "level 8" else MemoryCluster())
+        cluster = stack.enter_context(MemoryCluster())
         shop = Shop(cluster, database, mode)
         stack.enter_context(closing(shop._client))
         worker = Worker(shop, through or database, variant, waits=mode in ("waiting", "next"))

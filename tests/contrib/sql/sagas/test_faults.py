@@ -35,7 +35,7 @@ on_sqlite = through("sqlite", "sqlite async")
 on_servers = through(
     *("postgres", "postgres asyncpg"), *("mysql", "mysql asyncmy"), *("mariadb", "mariadb aiomysql")
 )
-each_mode = pytest.mark.parametrize("mode", ["by id", "waiting", "level 8"])
+each_mode = pytest.mark.parametrize("mode", ["by id", "waiting"])
 
 
 @pytest.fixture(autouse=True)
@@ -122,7 +122,7 @@ def each_order(shop, fault, stories, selects=lambda point: True, **options):
 
 @on_sqlite
 @each_mode
-def test_the_points_surround_each_function_and_each_write(shop, mode):
+def test_the_points_surround_each_function_and_each_write(shop):
     found, routes = set(), set()
     for story in STORIES.values():
         found.update(shop.points_of(story))
@@ -132,16 +132,11 @@ def test_the_points_surround_each_function_and_each_write(shop, mode):
     hooks = "(on_commit) notify", "(on_commit) ship", "(on_abort) cancel"
     subjects = {
         *("reserve", "release", "charge", "refund", "notify", "ship", "cancel"),
-        *("votes reserve", "votes charge"),
+        *("claim", "votes reserve", "votes charge"),  # these include the votes of hooks
         *(f"acks {name}" for name in ("reserve", "charge", *hooks)),
         *("failures charge", "failures (on_commit) notify"),
     }
-    if mode == "level 8":
-        subjects |= {"votes (on_abort) cancel", "votes (on_commit) notify, (on_commit) ship"}
-        assert routes == {"votes", "acks", "failures"}
-    else:  # the votes of hooks are part of the claim and of the last step
-        subjects.add("claim")
-        assert routes == {"runs:claim", "steps", "failures"}
+    assert routes == {"runs:claim", "steps", "failures"}
     assert found == {Point(when, each) for when in ("before", "after") for each in subjects}
 
 
@@ -157,17 +152,6 @@ def fault_cases():
 @on("sqlite")
 @pytest.mark.parametrize(("fault", "mode", "variant"), list(fault_cases()))
 def test_fault_at_each_point(shop, fault):
-    check_fault_at_each_point(shop, fault)
-
-
-@through("sqlite")
-@pytest.mark.parametrize("mode", ["level 8"])
-@pytest.mark.parametrize("fault", FAULTS)
-def test_fault_at_each_point_without_claims(shop, fault):
-    check_fault_at_each_point(shop, fault)
-
-
-def check_fault_at_each_point(shop, fault):
     reasons = set()
     for _ in each_order(shop, FAULTS[fault], STORIES):
         shop.finish()

@@ -10,22 +10,27 @@ snapshot count from its time. Those ages are lower bounds; see `SagaRuns.unobser
 A saga whose runs advance may still have no worker, because `Saga.run` executes its own run. But
 `run` takes the lock at once. Only a worker takes a run that has been waiting.
 
-The same observations tell when a run may be handed to a worker; see `handover_times`.
+The schedule uses the same notes to keep a run from workers; see `Schedule.handover_delays`.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from raftcoord.commands import RUN_CLAIMS
 from raftcoord.machine.events import Event, LockReleased
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.machine import PRIORITY_GRACE, Machine
 from raftcoord.machine.run_notes import RunNotes, RunTimes
-from raftcoord.machine.transactions.options import DEFAULTS
 from raftcoord.machine.transactions.records import Transaction
-from raftcoord.server.retries import Backoff
-from raftcoord.server.runs.saga_names import FORGETTING, saga_prefixes
-from raftcoord.shared.saga_hooks import is_hook, next_to_apply
+from raftcoord.server.runs.names import FORGETTING, saga_prefixes
+from raftcoord.server.runs.schedule import (
+    DELAYED_DEATHS,
+    LEFT_TO_CALLER,
+    SHORTEST_BACKOFF,
+    Schedule,
+    rest_after_death,
+    rest_after_release,
+)
+from raftcoord.shared.saga_hooks import is_hook
 
 WAITED: Final = 10_000
 """Milliseconds after which a due run is left to workers. `Saga.run` polls at least every 5 s."""
@@ -33,14 +38,6 @@ MAX_SAGAS: Final = 10_000
 """Sagas whose workers are remembered; the least recently active one is dropped."""
 REPEATED_DEATHS: Final = 3
 """Number of holders that must die in one function before health names it as the cause."""
-SHORTEST_BACKOFF: Final = 0.75
-"""Fraction of an interval that a worker's jitter leaves at least."""
-LEFT_TO_CALLER: Final = 500
-"""Milliseconds in which `Saga.run` locks its run, after the begin and after each backoff."""
-DELAYED_DEATHS: Final = 2
-SPREAD_LEASES: Final = 3
-"""From this many deaths in a row on, a run rests for a random part of so many leases. The runs of a
-killed worker would otherwise come back together, and all die again with the one that kills it."""
 TRANSACTION_CHANGES: Final = frozenset(
     f"transaction.{word}" for word in ("progress", "decided", "finished", "forgotten", "due")
 )
@@ -70,10 +67,12 @@ class SagaRuns:
 
     Attributes:
         on_change: called with the id and the prefixes of a run that has changed or finished.
+        schedule: that of the same runs.
     """
 
     def __init__(self, machine: Machine, clock_lag: Callable[[], int]) -> None:
         self.on_change: Callable[[int, list[str]], None] = lambda number, prefixes: None
+        self.schedule = Schedule(machine, clock_lag)
         self._machine = machine
         self._clock_lag = clock_lag
         self._times: dict[int, RunTimes] = {}
@@ -174,9 +173,8 @@ class SagaRuns:
             times.failures = failures
             times.idle_holders = 0
         if end.reason == "released":
-            # A worker that stops does this once. One whose votes are rejected would do it for ever.
             if times.idle_holders:
-                times.rests_until = now + round(1000 * Backoff().interval(times.idle_holders))
+                times.rests_until = now + rest_after_release(times.idle_holders)
             return
         times.idle_holders = 0
         if end.reason == "cancelled":  # no process has learned of that grant
@@ -186,7 +184,7 @@ class SagaRuns:
             times.first_death = now
         times.deaths += 1
         if times.deaths >= DELAYED_DEATHS:
-            times.rests_until = now + round(_scatter(end.token) * SPREAD_LEASES * times.lease)
+            times.rests_until = now + rest_after_death(end.token, times.lease)
 
     def _entry_time(self) -> int:
         """Return the time of the last entry. A priority command leaves the clock behind it."""
@@ -239,32 +237,16 @@ class SagaRuns:
 
     def due(self, number: int, record: Transaction) -> tuple[int, str]:
         """Return from when a run without a holder is due, and its step that is due first."""
-        ends = {
-            name: self._end_of_backoff(number, record, name) for name in self._next(number, record)
-        }
+        names = self.schedule.next_participants(number, record)
+        ends = {name: self._end_of_backoff(number, record, name) for name in names}
         step = min(ends, key=ends.__getitem__, default="")
         times = self._times_of(number)
         rested = times.rests_until if times.deaths >= DELAYED_DEATHS else 0
         return max(times.changed, rested, ends.get(step, 0)), step
 
-    def handover_times(self, number: int, record: Transaction) -> Iterator[tuple[str, int]]:
-        """Yield each of the next functions of an unlocked run, and when a worker may call it."""
-        transactions = self._machine.transactions
-        times = self._times.get(number)
-        rested = 0 if times is None else times.rests_until
-        grace = 0 if times is None else times.grace
-        names = self._next(number, record)
-        if record.decision is None:  # the vote of a hook needs no function
-            names = [name for name in record.missing() if not is_hook(name)][:1] or names
-        for name in names:
-            end = 0
-            failure = transactions.callbacks.failures.table.get((number, name))
-            if failure is not None and not failure.retry_requests:
-                backoff = Backoff.of(transactions.options(number))
-                share = 1 - (1 - SHORTEST_BACKOFF) * _scatter(number + failure.time)
-                delay = round(1000 * share * backoff.interval(failure.attempts))
-                end = failure.time + delay + grace
-            yield name, max(rested, end)
+    def handover_delays(self, number: int, record: Transaction) -> dict[str, float]:
+        """Return `Schedule.handover_delays` for this node's notes."""
+        return self.schedule.handover_delays(number, record, self._times.get(number))
 
     def failures(self, number: int, record: Transaction) -> int:
         """Return a number that changes with each failure that is recorded for a run."""
@@ -276,9 +258,7 @@ class SagaRuns:
     def execution(self, number: int, record: Transaction, grant: Grant) -> Execution:
         """Return the step or undo that the holder of a run's lock is executing."""
         times = self._times_of(number)
-        backoffs = {
-            name: self._backoff(number, record, name) for name in self._next(number, record)
-        }
+        backoffs = self._backoffs(number, record)
         began = max(grant.since, times.advanced, *(failed for failed, _ in backoffs.values()))
         due = (
             name
@@ -299,8 +279,8 @@ class SagaRuns:
         step = next(unvoted, None)
         if step is None or step.acked:
             return None
-        undo_failed, _ = self._backoff(number, record, step.name)
-        return None if undo_failed else step.name
+        has_undo_failed = self.schedule.failure(number, record, step.name) is not None
+        return None if has_undo_failed else step.name
 
     def repeated_since(self, number: int, record: Transaction) -> int | None:
         """Return since when one holder after another has died in a run's function, or None."""
@@ -310,7 +290,7 @@ class SagaRuns:
 
     def _has_deaths(self, number: int, record: Transaction, times: RunTimes) -> bool:
         """Return whether no function has succeeded or failed since `first_death`."""
-        failures = (self._backoff(number, record, name)[0] for name in self._next(number, record))
+        failures = (failed for failed, _ in self._backoffs(number, record).values())
         return times.deaths > 0 and max(failures, default=0) < times.first_death
 
     def _times_of(self, number: int) -> RunTimes:
@@ -323,47 +303,21 @@ class SagaRuns:
                 advanced = since
         return RunTimes([], changed=since, advanced=advanced, due=since, retried=since)
 
-    def _next(self, number: int, record: Transaction) -> list[str]:
-        """Return the next step of an undecided run, or the next participants of a decided one."""
-        if record.decision is None:
-            return record.missing()[:1]
-        pending = [one.name for one in record.participants if not one.acked]
-        options = self._machine.transactions.progress.options.get(number) or DEFAULTS
-        return next_to_apply(pending, record.decision, in_order=options.undo == "in_order")
+    def _backoffs(self, number: int, record: Transaction) -> dict[str, tuple[int, int]]:
+        """Return the `Schedule.backoff` of each participant whose turn it is."""
+        names = self.schedule.next_participants(number, record)
+        return {name: self.schedule.backoff(number, record, name) for name in names}
 
     def _end_of_backoff(self, number: int, record: Transaction, name: str) -> int:
         """Return when the backoff of a step or its undo ends, by itself or by a retry; or 0."""
-        _, end = self._backoff(number, record, name)
-        failure = self._machine.transactions.callbacks.failures.table.get((number, name))
-        # Below that level, a retry has no event, so its time is unknown.
-        if failure is not None and failure.retry_requests and self._machine.level >= RUN_CLAIMS:
-            return min(end, self._times_of(number).retried)
-        return end
-
-    def _backoff(self, number: int, record: Transaction, name: str) -> tuple[int, int]:
-        """Return the last failure of a step or its undo, and the end of its backoff; or zeros."""
-        transactions = self._machine.transactions
-        history = transactions.progress.attempts.get((number, name))
-        if history is None:
-            return 0, 0
-        failed = [one for one in history.attempts if one.failed and one.decision == record.decision]
-        if not failed:
-            return 0, 0
-        counted = transactions.callbacks.failures.table.get((number, name))  # from level 7 on
-        backoff = Backoff.of(transactions.progress.options.get(number) or DEFAULTS)
-        interval = backoff.interval(len(failed) if counted is None else counted.attempts)
-        return failed[-1].time, failed[-1].time + round(interval * 1000)
+        failure = self.schedule.failure(number, record, name)
+        if failure is None:
+            return 0
+        _, end = self.schedule.backoff(number, record, name)
+        return min(end, self._times_of(number).retried) if failure.retry_requests else end
 
 
 def _is_at_first_step(record: Transaction) -> bool:
     """Return whether the replicated state shows that no function of a run has ended yet."""
     has_voted = any(one.vote and not is_hook(one.name) for one in record.participants)
     return record.decision is None and not has_voted
-
-
-def _scatter(number: int) -> float:
-    """Return a fraction below 1 that is far from those of nearby numbers, and equal on all nodes.
-
-    Source: Knuth, The Art of Computer Programming, volume 3, §6.4, Fibonacci hashing.
-    """
-    return (number * 0x9E3779B9 & 0xFFFFFFFF) / (1 << 32)

@@ -1,11 +1,12 @@
 """The names by which nodes and commands recognize the run of a `Saga`.
 
 A run has the key `{prefix}steps/{saga}/{key}`. The process that executes it holds the lock
-`{prefix}steps/{saga}/{transaction id}`. `console/pages/runs.js` has the same rules.
+`{prefix}steps/{saga}/{transaction id}`.
 """
 
 import re
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 MARKER: Final = "steps/"
 FORGETTING: Final = {"purpose": "forget"}
@@ -19,6 +20,19 @@ def saga_prefixes(key: str) -> list[str]:
     There are several only if the prefix or the caller's key contains `steps/` too.
     """
     return [key[: match.end(1)] for match in _SAGA.finditer(key)]
+
+
+def lock_names(view: Mapping[str, Any]) -> list[str]:
+    """Return the names that a run's lock can have; none for any other transaction.
+
+    Args:
+        view: a transaction as the HTTP API returns it.
+    """
+    if view.get("ask") != "in_order" or view["decide"] != "auto":
+        return []
+    if any("callback" in part for part in view["participants"].values()):
+        return []
+    return [f"{prefix}{view['id']}" for prefix in saga_prefixes(view.get("key", ""))]
 
 
 def saga_of(key: str) -> str | None:

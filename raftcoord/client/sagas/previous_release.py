@@ -1,0 +1,40 @@
+"""The next functions of a run, for a process that meets a node of 0.8.0.
+
+Such a node sends no `calls`. Nodes are upgraded before workers, but they can also be rolled back,
+and a worker that stopped then would let its runs time out. The node's `step` and `next_in` are
+enough to go on safely, at the price of a read after each function. But they name only one undo,
+so none overtakes a failing one.
+
+Each response is judged by itself, so the process notices an upgraded node at once.
+"""
+
+import logging
+from functools import cache
+
+from raftcoord.client.sagas.backoff import View
+from raftcoord.shared.results import Call
+
+_log = logging.getLogger("raftcoord.sagas")
+
+
+def calls_in(view: View) -> list[Call]:
+    """Return the `calls` of an unfinished run that has been claimed or read without them."""
+    parts = view["participants"]
+    if view["decision"] == "commit":
+        names = [name for name, part in parts.items() if not part["acked"]]
+    else:
+        names = [view["step"]] if "step" in view else []
+    return [
+        Call(participant=name, due_in=parts[name].get("failure", {}).get("next_in", 0.0))
+        for name in names
+    ]
+
+
+@cache
+def warn_once(prefix: str) -> None:
+    """Tell the operator that the nodes of a saga are older than this process."""
+    _log.warning(
+        "a node of 0.8.0 serves the runs of %s: upgrade the nodes before the workers. Until then,"
+        " each function costs one more request, and a failing undo delays those of earlier steps",
+        prefix,
+    )
