@@ -15,7 +15,7 @@ MIN_BACKOFF: Final = 1.0
 MAX_BACKOFF: Final = 300.0
 """Seconds of the first and the longest delay, unless the run has its own options."""
 MAX_REMEMBERED: Final = 1_024
-"""Unreported failures that a `Saga` keeps. It keeps as many refusals."""
+"""Unreported failures that a worker, or a `Saga` for `run`, keeps. Also a `Saga`'s refusals."""
 
 View = Mapping[str, Any]
 """A transaction as the HTTP API returns it."""
@@ -27,7 +27,7 @@ class _Delay(NamedTuple):
 
 
 class UnreportedFailures:
-    """The delays of one `Saga`'s functions, by run, decision and participant."""
+    """The delays of a saga's functions, by run, decision and participant."""
 
     def __init__(self) -> None:
         self._delays: OrderedDict[tuple[str, str | None, str], _Delay] = OrderedDict()

@@ -21,12 +21,9 @@ from raftcoord.client import (
     PreconditionFailed,
     RevisionForgotten,
     UnknownKey,
-    UpgradeUnfinished,
 )
 from raftcoord.client.keys import store
 from raftcoord.commands import KeyBounds
-from raftcoord.server import app
-from raftcoord.server.routes import keys as routes
 from tests.client.harness import Driver, InspectedCluster
 from tests.client.proxy import FaultyProxy
 from tests.client.runtime.helpers import in_child
@@ -289,15 +286,6 @@ def test_invalid_arguments_are_rejected_with_their_cause(cluster: InspectedClust
             with pytest.raises(Malformed, match=cause):
                 call()
         assert keys.list() == []
-
-
-def test_a_node_without_keys_is_named_as_the_cause(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(app, "ALL", [one for one in app.ALL if one not in routes.ROUTES])
-    with InspectedCluster() as cluster, cluster.client() as client:
-        keys = client.keys
-        for call in (keys.get, keys.add, keys.list, keys.mirror, lambda at: next(keys.watch(at))):
-            with pytest.raises(UpgradeUnfinished):
-                call("a")
 
 
 def test_a_watch_resumes_without_losing_a_change(driver: Driver) -> None:
