@@ -4,6 +4,7 @@ import asyncio
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from raftcoord.commands import Envelope, RollbackTransaction, VoteTransaction, encode
 from raftcoord.server.routes.transactions import runs
@@ -86,11 +87,12 @@ async def test_a_run_that_the_node_has_chosen_is_due(cluster: Cluster) -> None:
 
 @in_cluster()
 async def test_an_undo_does_not_inherit_the_backoff_of_its_step(cluster: Cluster) -> None:
-    number = await cluster.begin(retry_interval=100, timeout=1)
+    """A timeout shows in the record before the state machine deletes the step's failures."""
+    number = await cluster.begin(retry_interval=100)
     await cluster.report_failure(number)
-    cluster.node.advance(2_000)
-    view = await read(cluster, number)
-    assert (view["reason"], view["calls"]) == ("timeout", [due("a", last=True)])
+    timed_out = replace(cluster.machine.transactions.require(number), decision="abort")
+    schedule = cluster.server.gateway.saga_runs.schedule
+    assert schedule.calls(number, timed_out) == [due("a", last=True)]
 
 
 @pytest.mark.parametrize("command", [RollbackTransaction(1), VoteTransaction(1, {"b": "commit"})])
