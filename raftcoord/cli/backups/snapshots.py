@@ -37,7 +37,7 @@ from raftcoord.cli.shared.common import (
     tls_options,
     warn,
 )
-from raftcoord.cli.shared.posix import require_posix, sync_folder
+from raftcoord.cli.shared.posix import require_posix
 from raftcoord.client import Client
 from raftcoord.client.errors import Unavailable, require_cluster
 from raftcoord.client.extensions import request
@@ -167,7 +167,7 @@ def _save_to_file(
     try:
         saved = _from_any(urls, ca, temporary, max_age)
         replacing.replace(file, temporary)
-        sync_folder(file.parent)
+        system.sync_folder(file.parent)
     finally:
         temporary.unlink(missing_ok=True)
     return saved
