@@ -8,7 +8,6 @@ as medians of 8 to 12 pairs. Do not trust smaller differences from one run.
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import sys
 import tarfile
@@ -62,10 +61,10 @@ def extract(commit: str, folder: Path) -> Path:
         archive.extractall(source, filter="data")
     for package in ("bench", "cluster"):
         (source / package).symlink_to(ROOT / package, target_is_directory=True)
-    # The bench imports `raftcoord.local`, which older commits lack.
-    local = source / "raftcoord" / "local"
-    shutil.rmtree(local, ignore_errors=True)
-    local.symlink_to(ROOT / "raftcoord" / "local", target_is_directory=True)
+    # The bench imports `raftcoord.shared`, which 0.8.0 lacks. The code of 0.8.0 never uses it.
+    shared = source / "raftcoord" / "shared"
+    if not shared.exists():
+        shared.symlink_to(ROOT / "raftcoord" / "shared", target_is_directory=True)
     check_import(source)
     return source
 

@@ -8,7 +8,7 @@ records in the history:
   in the task of a partition, which belongs to a second ring;
 - `native.claim`: a moment at which the library reported a key or lock as held.
 
-It also runs with the client of a released build, so it checks for newer methods before using them.
+It also runs with the client of the latest release, so it may use only names that exist there.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal
 
 import msgspec
 from msgspec import Struct
@@ -31,11 +31,8 @@ from msgspec import Struct
 from chaos.exit_status import BUG
 from chaos.history import FORMAT, Header, Invoke, Result, Writer
 from cluster.harness.connect import ConnectOptions
-from raftcoord.client import Client, Member, RaftcoordError, Range, Ring
+from raftcoord.client import Client, Member, Partition, RaftcoordError, Range, Ring
 from raftcoord.hashring import position
-
-if TYPE_CHECKING:
-    from raftcoord.client import Partition
 
 TTL: Final = 3.0
 KEYS: Final = tuple(f"key-{number}" for number in range(12))
@@ -96,8 +93,7 @@ class Worker:
         # A lock keeps the session alive after the membership has ended.
         self._own_lock = self._client.lock(f"{self._plan.ring}/{self._plan.process}", ttl=TTL)
         self._own_lock.acquire()
-        if hasattr(Ring, "partition"):
-            self._join_dealt_ring()
+        self._join_dealt_ring()
         member = self._ring.join(
             self._plan.member,
             ttl=TTL,
@@ -118,13 +114,13 @@ class Worker:
 
     def end(self, member: Member, ending: Ending) -> None:
         """Give up the keys. Raises RaftcoordError, and TimeoutError if a drain does not finish."""
-        if ending == "drain" and hasattr(member, "drain"):
+        if ending == "drain":
             member.drain(timeout=4 * TTL)
             os._exit(0)  # a finished drain needs no further step
-        if ending in ("drain", "update"):
+        if ending == "update":
             member.update(state="draining")
             time.sleep(self._random.uniform(0, LONGEST_FLUSH / 2))
-        if ending in ("drain", "update", "leave"):
+        if ending in ("update", "leave"):
             member.leave()
         if ending != "exit":
             self._client.close()
@@ -160,12 +156,11 @@ class Worker:
             key, asked = self._random.choice(KEYS), time.monotonic_ns()
             if (found := member.range_of(key)) is not None:
                 self._end(self._begin("native.claim", key, found.token, at=asked))
-            if hasattr(member, "serving"):
-                session = self._session
-                with suppress(RaftcoordError), member.serving(key) as served:
-                    block = self._begin("native.own", key, served.token, session=session)
-                    time.sleep(self._random.uniform(0, LONGEST_WORK))
-                    self._end(block)
+            session = self._session
+            with suppress(RaftcoordError), member.serving(key) as served:
+                block = self._begin("native.own", key, served.token, session=session)
+                time.sleep(self._random.uniform(0, LONGEST_WORK))
+                self._end(block)
 
     def _take_turns(self) -> None:
         while True:

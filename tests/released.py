@@ -1,4 +1,4 @@
-"""The released builds with which this one shares clusters and data during an upgrade."""
+"""The released builds. This one opens the data of each, and runs beside the latest."""
 
 import json
 import os
@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+from collections.abc import Collection
 from functools import cache
 from io import BytesIO
 from pathlib import Path
@@ -46,15 +47,12 @@ RENAMED_BOUNDS = {
 """Name of a bound before 0.3.0 → its name since then."""
 
 
-def each_release_since(oldest: Release, *, defer_middle: bool = False) -> pytest.MarkDecorator:
-    """Run a test with each release from `oldest` on.
+def each_of(*releases: Release, deferred: Collection[Release] = ()) -> pytest.MarkDecorator:
+    """Run a test with each of these releases.
 
     Args:
-        defer_middle: leave all but the oldest and the latest to `.ci/long`. Never use it in a test
-            that opens a release's data.
+        deferred: the releases that `.ci/run` leaves to `.ci/long`.
     """
-    releases = RELEASES[RELEASES.index(oldest) :]
-    deferred = releases[1:-1] if defer_middle else ()
     cases = [
         pytest.param(
             one, id=one.commit, marks=pytest.mark.before_release if one in deferred else ()
@@ -64,7 +62,19 @@ def each_release_since(oldest: Release, *, defer_middle: bool = False) -> pytest
     return pytest.mark.parametrize("release", cases)
 
 
+def each_release_since(oldest: Release, *, defer_middle: bool = False) -> pytest.MarkDecorator:
+    """Run a test with each release from `oldest` on.
+
+    Args:
+        defer_middle: leave all but the oldest and the latest to `.ci/long`. Never use it in the
+            only test that reads a format of the releases.
+    """
+    releases = RELEASES[RELEASES.index(oldest) :]
+    return each_of(*releases, deferred=releases[1:-1] if defer_middle else ())
+
+
 each_release = each_release_since(FIRST)
+latest_release = each_of(LATEST)
 
 
 def released_build(release: Release) -> Path:

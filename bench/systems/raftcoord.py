@@ -23,7 +23,7 @@ class Raftcoord(System):
 
     name = "raftcoord"
     protocols: tuple[str, ...] = ("etcd",)
-    """Other systems' protocols to serve, if the revision in `source` has them."""
+    """Other systems' protocols to serve."""
 
     def __init__(self, folder: Path, more: str = "", source: Path = ROOT) -> None:
         super().__init__(folder)
@@ -38,8 +38,7 @@ class Raftcoord(System):
         return f"raftcoord {getattr(raftcoord, '__version__', 'of this folder')}"
 
     def _prepare(self, ports: Sequence[int]) -> list[Node]:
-        routes = self.source / "raftcoord" / "server" / "routes"
-        served = [f"{one}_protocol = true\n" for one in self.protocols if (routes / one).is_dir()]
+        served = [f"{one}_protocol = true\n" for one in self.protocols]
         settings = f"[http]\n{''.join(served)}{self._more}"
         with new_cluster(self.folder, port=ports[0], settings=settings) as folder:
             places = folder.nodes()

@@ -1,4 +1,4 @@
-"""A node that runs either the released build or the checkout, for upgrade tests.
+"""A node that runs either the latest release or the checkout, for upgrade tests.
 
 The first argument is the folder of the released build. Marker files beside the configuration select
 the behaviour: `n1.new` runs the checkout with all error sentences reworded, and `n1.odd` makes the
@@ -39,9 +39,7 @@ if __name__ == "__main__":
 
     from raftcoord.cli import main
 
-    is_first_release = Path(sys.path[0], "raftcoord/consensus/serving.py").exists()
-    module = "serving" if is_first_release else "raft.proposals"
-    setattr(importlib.import_module(f"raftcoord.consensus.{module}"), "CHECKPOINT", CHECKPOINT)  # noqa: B010
+    setattr(importlib.import_module("raftcoord.consensus.raft.proposals"), "CHECKPOINT", CHECKPOINT)  # noqa: B010
     if is_new:
         reword()
     if config.with_name(f"{name}.odd").exists():

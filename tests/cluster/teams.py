@@ -14,19 +14,13 @@ PARTICIPANTS = {"participants": ["p"], "timeout": 3600}
 
 
 class Team:
-    """An identity with the rule `write * NAME/`, a session that holds a lock, and a transaction.
+    """An identity with the rule `write * NAME/`, a session that holds a lock, and a transaction."""
 
-    Args:
-        all_transactions: whether it also has `write transactions`, as required below level 5.
-    """
-
-    def __init__(
-        self, stack: ExitStack, nodes: str, admin: Client, name: str, *, all_transactions: bool
-    ) -> None:
+    def __init__(self, stack: ExitStack, nodes: str, admin: Client, name: str) -> None:
         self.name = name
         self.tokens: list[int] = []
-        self._admin = admin
-        self.set_rules(all_transactions=all_transactions)
+        rules = [{"verb": "write", "kind": "*", "prefix": f"{name}/"}]
+        admin._core.request("PUT", f"/v1/roles/{name}", {"rules": rules})
         admin._core.request("PUT", f"/v1/identities/{name}", {"roles": [name]})
         issued = admin._core.request("POST", f"/v1/identities/{name}/credentials", {}).value
         client = Client(nodes, credential=issued["credential"], retry_timeout=PATIENCE)
@@ -35,16 +29,11 @@ class Team:
         self._lock = f"/v1/locks/{quote(f'{name}/kept', safe='')}"
         holder = {"owner": name, "session": self.session}
         self._token = self.send("POST", f"{self._lock}/acquire", holder)["token"]
-        self.transaction = self.begin("kept") if all_transactions else None
+        self.transaction = self.begin("kept")
 
     def send(self, method: str, path: str, body: Any = None) -> Any:
         """Send a request, which is retried at other nodes and executed once."""
         return self._client._core.request(method, path, body, key=method != "GET").value
-
-    def set_rules(self, *, all_transactions: bool) -> None:
-        rules = [{"verb": "write", "kind": "*", "prefix": f"{self.name}/"}]
-        rules += [{"verb": "write", "kind": "transactions"}] * all_transactions
-        self._admin._core.request("PUT", f"/v1/roles/{self.name}", {"rules": rules})
 
     def begin(self, key: str) -> str:
         """Begin a transaction, and return its path."""
@@ -57,11 +46,10 @@ class Team:
         self.send("POST", f"{transaction}/acks", {"participant": "p"})
 
     def work(self, turn: int) -> None:
-        """Hold a lock through the client's session, and run a transaction if the team has one."""
+        """Hold a lock through the client's session, and run a transaction."""
         with self._client.lock(f"{self.name}/job", ttl=PATIENCE) as grant:
             self.tokens.append(grant.token)
-            if self.transaction is not None:
-                self.finish(self.begin(str(turn)))
+            self.finish(self.begin(str(turn)))
         session = self.send("POST", "/v1/sessions", {"ttl": 3600})["id"]
         holder = {"owner": self.name, "session": session}
         self.send("POST", f"/v1/locks/{self.name}%2F{turn}/acquire", holder)

@@ -1,4 +1,4 @@
-"""`cluster can-stop` against real nodes. test_upgrade.py uses it with the released builds."""
+"""`cluster can-stop` against real nodes. test_upgrade.py uses it with the latest release."""
 
 import json
 import signal

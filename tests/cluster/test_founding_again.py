@@ -14,18 +14,18 @@ from raftcoord.errors import RevisionForgotten, UnknownVersion
 from raftcoord.local.data.layout import free_port
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES, NodeProcess, OwnNodes, request
-from tests.released import V0_1_0B, Release, each_release_since, released_build
+from tests.released import (
+    V0_1_0B,
+    V0_8_0,
+    Release,
+    each_release_since,
+    latest_release,
+    released_build,
+)
 
 
 def open_session(port: int) -> int:
     return int(request(port, "/v1/sessions", {"ttl": 600})[1]["id"])
-
-
-def is_ready(nodes: OwnNodes, name: str) -> bool:
-    try:
-        return nodes.ask(name, "/readyz")[0] == 200
-    except OSError:
-        return False
 
 
 @pytest.mark.parametrize(
@@ -122,19 +122,37 @@ def test_first_token_applies_only_to_the_first_start(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@each_release_since(V0_1_0B, defer_middle=True)
-def test_a_released_node_that_starts_late_continues_from_the_base(
-    nodes: OwnNodes, release: Release
+def test_a_late_node_of_0_8_0_is_told_to_upgrade_and_then_continues_from_the_base(
+    nodes: OwnNodes,
 ) -> None:
+    """Two new nodes found a closed cluster, whose first command needs feature level 10."""
     nodes.start("n1", "n2", flags=("--init",))
     nodes.ready("n1", "n2")
     first = open_session(nodes.ports["n1"][1])
-    nodes.start("n3", flags=("--init",), build=released_build(release))
-    wait_for(lambda: is_ready(nodes, "n3") and nodes.status("n3")["level"] == release.level, "n3")
-    assert nodes.status("n3")["knows_level"] == release.level
+    nodes.start("n3", flags=("--init",), build=released_build(V0_8_0))
+    code, output = nodes.running["n3"].ended()
+    assert code != 0
+    assert "knows up to level 9: upgrade this node" in output
+    nodes.start("n3")
+    nodes.ready("n3")
     assert open_session(nodes.ports["n3"][1]) == first + 1 > 2
-    assert nodes.ask("n3", f"/v1/sessions/{first + 1}")[0] == 200
-    assert nodes.status("n3")["revision"] > first
+
+
+@pytest.mark.slow
+@latest_release
+def test_a_node_of_the_latest_release_founds_a_cluster_with_a_new_one(
+    nodes: OwnNodes, release: Release
+) -> None:
+    nodes.start("n1", flags=("--init",))
+    nodes.start("n3", flags=("--init",), build=released_build(release))
+    nodes.ready("n1", "n3")
+    first = open_session(nodes.ports["n1"][1])
+    assert open_session(nodes.ports["n3"][1]) == first + 1 > 2
+    nodes.start("n2", flags=("--init",))
+    nodes.ready(*NAMES)
+    wait_for(
+        lambda: {nodes.status(name)["level"] for name in NAMES} == {release.level}, "its level"
+    )
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ import pytest
 
 from tests.cluster.harness import wait_for
 from tests.cluster.own_nodes import NAMES
-from tests.released import FIRST, ROOT, V0_4_0, V0_5_0, released_build
+from tests.released import FIRST, LATEST, ROOT, V0_4_0, V0_5_0, released_build
 
 REFUSAL = "different clusters of the same name"
 
@@ -38,14 +38,14 @@ def wait_for_origin(nodes):
         (None, None),
         *(
             pytest.param(*builds, marks=pytest.mark.slow)
-            for builds in [(V0_5_0, V0_5_0), (V0_4_0, None), (V0_4_0, V0_4_0), (FIRST, None)]
+            for builds in [(LATEST, LATEST), (V0_5_0, None), (V0_4_0, None), (FIRST, None)]
         ),
     ],
     ids=[
         "current",
-        "data-and-build-of-0.5.0",
+        "data-and-build-of-the-latest-release",
+        "data-of-0.5.0",
         "data-of-0.4.0",
-        "data-and-build-of-0.4.0",
         "data-without-first-command",
     ],
 )
@@ -62,8 +62,7 @@ def test_host_of_the_former_cluster_is_refused(nodes, wrote, runs):
     assert acquire(nodes, "n1", "first") == 200
 
     nodes.start("n3", build=build_of(runs))
-    reporting = NAMES if runs is None else NAMES[:2]
-    wait_for(lambda: all(refuses(nodes, name) for name in reporting), "the refusal in health")
+    wait_for(lambda: all(refuses(nodes, name) for name in NAMES), "the refusal in health")
     assert [acquire(nodes, name, "second") for name in ("n1", "n2")] == [409, 409]
     assert nodes.status("n3")["leader"] is None
     logs = dict(nodes.running)
@@ -74,17 +73,16 @@ def test_host_of_the_former_cluster_is_refused(nodes, wrote, runs):
     nodes.ready("n3")
     assert acquire(nodes, "n3", "second") == 409
     nodes.close()
-    assert all(REFUSAL in logs[name].ended()[1] for name in reporting)
+    assert all(REFUSAL in logs[name].ended()[1] for name in NAMES)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("runs", [None, V0_5_0, V0_4_0], ids=["current", "0.5.0", "0.4.0"])
-def test_late_third_node_is_accepted_and_stays_a_member(nodes, runs):
+def test_late_third_node_is_accepted_and_stays_a_member(nodes):
     nodes.start("n1", "n2", flags=("--init",))
     nodes.ready("n1", "n2")
     assert acquire(nodes, "n1", "first") == 200
     for flags in (("--init",), ()):
-        nodes.start("n3", flags=flags, build=build_of(runs))
+        nodes.start("n3", flags=flags)
         nodes.ready("n3")
         assert acquire(nodes, "n3", "second") == 409
         nodes.stop("n3")
@@ -97,12 +95,10 @@ def test_upgraded_clusters_with_one_name_and_secret_refuse_each_other(nodes, rel
         nodes.start(*NAMES, flags=("--init",), build=released_build(release))
         nodes.ready(*NAMES)
         assert acquire(nodes, "n1", folder) == 200
-        for name in NAMES:
-            nodes.stop(name)
-            if name == "n3":
-                shutil.copytree(nodes.folder / "data-n3", nodes.folder / f"{folder}-lagging")
-            nodes.start(name)
-            nodes.ready(*NAMES)
+        nodes.stop(*NAMES)
+        shutil.copytree(nodes.folder / "data-n3", nodes.folder / f"{folder}-lagging")
+        nodes.start(*NAMES)
+        nodes.ready(*NAMES)
         wait_for_origin(nodes)
         # The commit index has no sync of its own: these entries take it to each node's disk.
         for number in range(3):

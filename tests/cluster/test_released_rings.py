@@ -1,4 +1,4 @@
-"""The Python client's ring members and readers with the nodes of a released build."""
+"""The Python client's ring members and readers with the nodes of the latest release."""
 
 from __future__ import annotations
 
@@ -12,14 +12,13 @@ from raftcoord.local.commands.up import PROGRAM
 from tests.client.helpers import agree
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.cluster.helpers import BUILD
-from tests.released import FIRST, Release, each_release_since, released_build
+from tests.released import LATEST, released_build
 
 
 @pytest.mark.slow
-@each_release_since(FIRST, defer_middle=True)
-def test_members_hand_over_keys_through_released_nodes(tmp_path: Path, release: Release) -> None:
+def test_members_hand_over_keys_through_released_nodes(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, fake=False)
-    cluster.environment[PROGRAM] = shlex.join([*BUILD, str(released_build(release))])
+    cluster.environment[PROGRAM] = shlex.join([*BUILD, str(released_build(LATEST))])
     try:
         cluster.up()
         with Client([f"127.0.0.1:{cluster.port + number}" for number in range(3)]) as client:

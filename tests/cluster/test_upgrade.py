@@ -1,4 +1,4 @@
-"""Nodes of a released build that are upgraded one by one under load, and one that goes back."""
+"""Nodes of the latest release that are upgraded one by one under load, and one that goes back."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import shlex
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import ExitStack, closing, nullcontext, suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -18,36 +18,30 @@ from click.testing import CliRunner, Result
 from cluster.harness.waiting import PATIENCE
 from raftcoord.cli import main
 from raftcoord.client import Client
-from raftcoord.commands import KEY_STORE, LEVELS, TRACKED, TRANSACTION_PREFIXES
+from raftcoord.commands import LEVELS
 from raftcoord.errors import Forbidden
 from raftcoord.local.commands.up import PROGRAM
 from raftcoord.local.http import NoResponse, Reply
 from tests.cluster.build_node import CHECKPOINT
 from tests.cluster.etcd_client import EtcdClient
 from tests.cluster.harness import LocalCluster, wait_for
-from tests.cluster.helpers import BUILD, backup
+from tests.cluster.helpers import BUILD
 from tests.cluster.load import IDLE_PAUSE, answered
+from tests.cluster.stored_data import is_kept
 from tests.cluster.teams import Team
-from tests.released import FIRST, Release, each_release, each_release_since, released_build
+from tests.released import LATEST, released_build
 
 NUMBERS = (1, 2, 3)
 NEWEST = LEVELS.highest
 SAGA = {"participants": ["a"], "ask": "in_order", "timeout": 3600}
-CONDITIONAL_LEAVE = "/v1/rings/r/members/a?if_session=0"
-NEED_KEYS = {
-    "/v1/keys/a": {"value": 1},
-    "/v1/roles/a": {"rules": [{"verb": "read", "kind": "keys"}]},
-}
-each_live_upgrade = each_release_since(FIRST, defer_middle=True)
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, release: Release) -> Iterator[LocalCluster]:
+def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
     made = LocalCluster(tmp_path, fake=False)
-    made.environment[PROGRAM] = shlex.join([*BUILD, str(released_build(release))])
-    if release.level >= KEY_STORE:
-        made.folder.mkdir()
-        (made.folder / "settings.toml").write_text("[http]\netcd_protocol = true\n")
+    made.environment[PROGRAM] = shlex.join([*BUILD, str(released_build(LATEST))])
+    made.folder.mkdir()
+    (made.folder / "settings.toml").write_text("[http]\netcd_protocol = true\n")
     yield made
     made.close()
 
@@ -164,70 +158,51 @@ def take_turn(cluster: LocalCluster, tokens: list[int], turn: int) -> None:
                 ask(cluster, number, "POST", "/v1/locks/job/release", release)
 
 
-def store_resources(cluster: LocalCluster, release: Release) -> dict[str, Any]:
-    """Create one of each resource that the release has. Return their contents by path."""
+def store_resources(cluster: LocalCluster) -> dict[str, Any]:
+    """Create one of each resource. Return their contents by path."""
     session = ask(cluster, 1, "POST", "/v1/sessions", {"ttl": 3600}).body["id"]
     ask(cluster, 1, "PUT", "/v1/rings/r", {"handoff": True})
     ask(cluster, 1, "PUT", "/v1/rings/r/members/a", {"session": session})
     ask(cluster, 1, "POST", "/v1/locks/kept/acquire", {"owner": "a", "session": session})
-    begin = SAGA if release.level >= TRACKED else {"participants": ["a"], "timeout": 3600}
-    transaction = ask(cluster, 1, "POST", "/v1/transactions", begin).body["id"]
+    transaction = ask(cluster, 1, "POST", "/v1/transactions", SAGA).body["id"]
     paths = ["/v1/rings/r", "/v1/rings/r/ranges?member=a", "/v1/locks/kept"]
     paths += [f"/v1/transactions/{transaction}", f"/v1/sessions/{session}"]
-    if release.level >= KEY_STORE:
-        ask(cluster, 1, "PUT", "/v1/keys/kept", {"value": {"a": [1]}})
-        ask(cluster, 1, "PUT", "/v1/keys/expiring", {"value": 1, "ttl": 3600})
-        ask(cluster, 1, "PUT", "/v1/keys/ephemeral", {"value": 1, "session": session})
-        paths += ["/v1/keys/kept", "/v1/keys/expiring", "/v1/keys/ephemeral"]
+    ask(cluster, 1, "PUT", "/v1/keys/kept", {"value": {"a": [1]}})
+    ask(cluster, 1, "PUT", "/v1/keys/expiring", {"value": 1, "ttl": 3600})
+    ask(cluster, 1, "PUT", "/v1/keys/ephemeral", {"value": 1, "session": session})
+    paths += ["/v1/keys/kept", "/v1/keys/expiring", "/v1/keys/ephemeral"]
     replies = {path: ask(cluster, 1, "GET", path) for path in paths}
     assert {reply.status for reply in replies.values()} == {200}
     return {path: reply.body for path, reply in replies.items()}
 
 
-def is_kept(old: Any, new: Any) -> bool:
-    """Return whether `new` has all values of `old`, except durations, which run down."""
-    if isinstance(old, dict):
-        return all(key in new and is_kept(value, new[key]) for key, value in old.items())
-    if isinstance(old, list):
-        return len(old) == len(new) and all(map(is_kept, old, new))
-    return isinstance(old, float) or old == new
-
-
-@each_live_upgrade
-def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release: Release) -> None:
+def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster) -> None:
     """The new build rewords all error sentences, which must not cause a digest mismatch."""
     cluster.up()
-    old = release.level
+    old = LATEST.level
     wait_for_level(cluster, old)
-    stored = store_resources(cluster, release)
-    etcd = EtcdClient(cluster.port) if old >= KEY_STORE else None
+    stored = store_resources(cluster)
+    etcd = EtcdClient(cluster.port)
     tokens: list[int] = []
     load = Load(cluster, partial(take_turn, cluster, tokens))
     load.goes_on()
     for number in NUMBERS:
-        with etcd.continues_despite_restart(number) if etcd else nullcontext():
+        with etcd.continues_despite_restart(number):
             upgrade_when_safe(cluster, number)
             load.goes_on()
         if number < 3:
             assert levels(cluster, number) == (old, NEWEST)
         if number < 3 and old < NEWEST:
             cluster.shows_in_status(f"{old} (knows {NEWEST})", number)
-        if number < 3 and old < KEY_STORE:
-            rejected = ask(cluster, number, "DELETE", CONDITIONAL_LEAVE)
-            assert rejected.body["type"] == "upgrade-unfinished"
-            for path, body in NEED_KEYS.items():
-                assert ask(cluster, number, "PUT", path, body).body["type"] == "upgrade-unfinished"
     wait_for_level(cluster, NEWEST)
     wait_until_safe(cluster)
     assert ask(cluster, 1, "POST", "/v1/transactions", SAGA).status == 200
-    assert ask(cluster, 1, "DELETE", CONDITIONAL_LEAVE).body["changed"] is False
-    assert ask(cluster, 1, "PUT", "/v1/keys/a", NEED_KEYS["/v1/keys/a"]).status == 200
+    assert ask(cluster, 1, "PUT", "/v1/keys/a", {"value": 1}).status == 200
     assert ask(cluster, 3, "GET", "/v1/keys/a").body["value"] == 1
     for path, before in stored.items():
         after = ask(cluster, 1, "GET", path).body
         assert is_kept(before, after), (before, after)
-    if etcd:
-        etcd.revoke()
+    etcd.revoke()
     load.goes_on()
     assert stopped(cluster) == []
 
@@ -248,38 +223,27 @@ def test_nodes_are_upgraded_one_by_one_under_load(cluster: LocalCluster, release
     assert tokens == sorted(set(tokens))
 
 
-@each_live_upgrade
-def test_a_cluster_with_teams_is_upgraded_under_load(
-    cluster: LocalCluster, release: Release
-) -> None:
-    """No request of a team may fail, and its prefix then covers the transactions that it began."""
+def test_a_cluster_with_teams_is_upgraded_under_load(cluster: LocalCluster) -> None:
+    """No request of a team may fail, and its prefix still covers the transactions that it began."""
     cluster.up()
-    wait_for_level(cluster, release.level)
+    wait_for_level(cluster, LATEST.level)
     nodes = ",".join(f"127.0.0.1:{cluster.port + number - 1}" for number in NUMBERS)
     credential = ask(cluster, 1, "POST", "/v1/access:begin", {"identity": "a"}).body["credential"]
     with ExitStack() as stack:
         admin = stack.enter_context(Client(nodes, credential=credential, retry_timeout=PATIENCE))
         teams = shop, bank, mall = [
-            Team(stack, nodes, admin, name, all_transactions=name != "mall")
-            for name in ("shop", "bank", "mall")
+            Team(stack, nodes, admin, name) for name in ("shop", "bank", "mall")
         ]
         load = Load(cluster, lambda turn: teams[turn % 3].work(turn))
         stack.callback(load.close)
         load.goes_on()
         for number in NUMBERS:
             shop.expect_excluded_from(bank)
-            if release.level < TRANSACTION_PREFIXES:
-                with pytest.raises(Forbidden):
-                    mall.begin("early")
-            else:
-                mall.finish(mall.begin(f"early-{number}"))
+            mall.finish(mall.begin(f"early-{number}"))
             exchange(cluster, number, new=True)
             load.goes_on()
         wait_for_level(cluster, NEWEST)
 
-        mall.transaction = mall.begin("kept")
-        for team in teams:
-            team.set_rules(all_transactions=False)
         exchange(cluster, 1, new=True)  # it rebuilds the state that the others have kept in memory
         load.goes_on()
         for team, other in zip(teams, [*teams[1:], shop], strict=True):
@@ -287,7 +251,6 @@ def test_a_cluster_with_teams_is_upgraded_under_load(
             with pytest.raises(Forbidden):
                 team.send("POST", f"{other.transaction}/rollback", {})
         for team in teams:
-            assert team.transaction is not None
             team.finish(team.transaction)
             team.end_session()
         load.goes_on()
@@ -296,39 +259,3 @@ def test_a_cluster_with_teams_is_upgraded_under_load(
     for number in NUMBERS:  # a node whose digest differs exits
         wait_for(partial(has_reached, cluster, number, reached), "each node to catch up")
     assert stopped(cluster) == []
-
-
-@each_release
-def test_a_released_data_folder_opens(cluster: LocalCluster, release: Release) -> None:
-    cluster.up("--nodes", "1")
-    wait_for(lambda: levels(cluster, 1) == (release.level, release.level), "the release's level")
-    stored = store_resources(cluster, release)
-    exchange(cluster, 1, new=True)
-    wait_for(lambda: levels(cluster, 1) == (NEWEST, NEWEST), "the newest level")
-    for path, before in stored.items():
-        after = ask(cluster, 1, "GET", path).body
-        assert is_kept(before, after), (before, after)
-
-
-@each_release
-def test_a_released_backup_is_restored(
-    cluster: LocalCluster, release: Release, tmp_path: Path
-) -> None:
-    file, has_keys = tmp_path / "released.snap", release.level >= KEY_STORE
-    cluster.up("--nodes", "1")
-    wait_for(lambda: levels(cluster, 1)[0] == release.level, "the release's level")
-    ask(cluster, 1, "PUT", "/v1/rings/cache/members/a", {})
-    token = ask(cluster, 1, "POST", "/v1/locks/a/acquire", {"owner": "a", "ttl": 60}).body["token"]
-    if has_keys:
-        ask(cluster, 1, "PUT", "/v1/keys/kept", {"value": {"a": [1]}})
-    backup("save", str(file), "--nodes", f"127.0.0.1:{cluster.port}")
-
-    with closing(LocalCluster(tmp_path / "restored", fake=False)) as new:
-        new.up("--nodes", "1", "--restore", str(file))
-        assert [one["id"] for one in ask(new, 1, "GET", "/v1/rings/cache").body["members"]] == ["a"]
-        assert ask(new, 1, "GET", "/v1/locks/a").body["opens_in"] > 0
-        ask(new, 1, "DELETE", "/v1/locks/a")
-        granted = ask(new, 1, "POST", "/v1/locks/a/acquire", {"owner": "b", "ttl": 60})
-        assert granted.body["token"] > token
-        if has_keys:
-            assert ask(new, 1, "GET", "/v1/keys/kept").body["value"] == {"a": [1]}

@@ -21,7 +21,7 @@ from tests.project.hosts import mishaps, procedures
 from tests.project.hosts.site import run_isolated
 from tests.project.hosts.steps import DOCS
 from tests.project.runner import ROOT
-from tests.released import V0_7_0, released_build
+from tests.released import V0_8_0, released_build
 
 DEPLOY = DOCS / "deploy"
 pytestmark = pytest.mark.timeout(900)
@@ -39,9 +39,9 @@ def test_repeated_restore_never_sets_a_member_back(tmp_path: Path) -> None:
     run_isolated(mishaps.repeated_restore, tmp_path)
 
 
-def test_upgrade_from_0_7_0_loses_no_lock_and_can_be_undone(tmp_path: Path) -> None:
-    released_build(V0_7_0)  # skips the test outside a clone
-    run_isolated(mishaps.upgrade_from_0_7_0, tmp_path)
+def test_upgrade_from_0_8_0_loses_no_lock_and_can_be_undone(tmp_path: Path) -> None:
+    released_build(V0_8_0)  # skips the test outside a clone
+    run_isolated(mishaps.upgrade_from_0_8_0, tmp_path)
 
 
 def test_the_manual_has_the_unit_that_hosts_get() -> None:

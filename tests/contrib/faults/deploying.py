@@ -61,7 +61,7 @@ REASONS = {
     "hanging": "timeout",
 }
 """The reason with which each kind of order is cancelled. All other kinds are shipped."""
-IN_DATABASE = {"reserve", "undo-reserve", "ship", "cancel", "undo-accept"}
+IN_DATABASE = {"reserve", "undo-reserve", "ship", "cancel"}
 """The functions that use only the database, except the hook that release 2 adds."""
 STARTED, STOPPING = "the worker runs", "stopping; the running steps"
 """Parts of a worker's messages."""
@@ -98,7 +98,6 @@ class Shop:
     """The database and the processes of the shop. `exits` ends them.
 
     Args:
-        release: that of the shop's code at first; see `django_shop.sagas`.
         build: the folder with the raftcoord package that its processes import at first.
 
     Attributes:
@@ -112,7 +111,6 @@ class Shop:
         *,
         runs: int,
         backlog: int,
-        release: int = 1,
         build: Path = ROOT,
     ) -> None:
         for module in "django", "psycopg_pool":
@@ -123,7 +121,7 @@ class Shop:
         self._backlog = backlog
         self._exits = exits
         self._placed = 0
-        self._release = release
+        self._release = 1
         self._build = build
         self._payments = ""
         self._client = exits.enter_context(Client(self._nodes))
@@ -131,7 +129,7 @@ class Shop:
         self._create_tables()
         self._provider = self._start("provider", f"{SHOP}.provider", kind=Helper)
         self._payments = self._provider.receive().decode().strip()
-        self._web = self._start(f"web-{release}", f"{SHOP}.web", kind=Helper)
+        self._web = self._start(f"web-{self._release}", f"{SHOP}.web", kind=Helper)
         self._stopped: list[Child] = []
         self._killed: list[Child] = []
         self._workers: list[Child] = []
@@ -171,9 +169,9 @@ class Shop:
         self._exits.callback(child.wait, 0)
         return child
 
-    def _add_worker(self, *options: str) -> None:
+    def _add_worker(self) -> None:
         number = len(self._workers) + len(self._stopped) + len(self._killed)
-        options += f"--concurrency={CONCURRENCY}", f"--stop-timeout={2 * PATIENCE:g}s"
+        options = f"--concurrency={CONCURRENCY}", f"--stop-timeout={2 * PATIENCE:g}s"
         words = "raftcoord", "worker", f"{SHOP}.sagas:checkout", *options
         worker: Child = self._start(f"worker-{number}", *words)
         wait_for(lambda: STARTED in worker.log.read_text() or not worker.alive, "a worker's start")
@@ -375,7 +373,7 @@ class Shop:
 def _allowed_entries(kind: str, release: int) -> list[list[str]]:
     """Return the sequences in which the functions with `db=` may have committed for an order."""
     if kind not in REASONS:
-        hooks = ["ship"] if release <= 1 else ["ship", "invoice"]
+        hooks = ["ship"] if release == 1 else ["ship", "invoice"]
         return [["reserve", *each] for each in permutations(hooks)]
     unreserved = ["cancel"]
     released = ["reserve", "release", "cancel"]

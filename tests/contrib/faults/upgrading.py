@@ -1,24 +1,23 @@
-"""Runs the shop of `deploying` through a rolling upgrade of its nodes and workers from 0.7.0.
+"""Runs the shop of `deploying` through a rolling upgrade from raftcoord's latest release.
 
     python -m tests.contrib.faults.upgrading --runs 2000 --deployments 2 --kills 10
 
-The shop begins with release 0, which needs no hooks and no `db=`. Its outbox has a relay of 0.7.0.
-These changes precede the deployments, and the kills fall between them:
+The shop's nodes, workers and web server begin with that release, as does an additional relay of its
+outbox. These changes precede the deployments, and the kills fall between them:
 
-1. One worker gets the new version. It is never killed before step 3, and so lives through step 2.
+1. One worker gets the new version, earlier than the manual advises. It is never killed before step
+   3, and so lives through step 2.
 2. The nodes are upgraded one by one, and the feature level rises.
 3. The other worker gets the new version, and the old relay stops.
-4. Release 1 is deployed, with hooks and `db=`.
+4. The shop's next release is deployed, which gives the web server the new version too.
 
 Both workers must execute steps in each mix of versions.
 """
 
 from __future__ import annotations
 
-import math
 import re
 import shlex
-import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, closing
@@ -30,37 +29,32 @@ from click.testing import CliRunner
 from cluster.harness.child import Child
 from cluster.harness.waiting import PATIENCE, wait_for
 from raftcoord import cli
-from raftcoord.cli.databases.following import FOLLOW_EVERY
-from raftcoord.client.sagas.worker import POLL as LIST_INTERVAL
 from raftcoord.commands import LEVELS
 from raftcoord.local.commands.up import PROGRAM
 from tests.cluster.harness import LocalCluster
 from tests.cluster.helpers import BUILD
 from tests.cluster.load import ask
 from tests.cluster.own_nodes import download
-from tests.contrib.faults.deploying import POLL, WORKERS, Shop, main, operate
+from tests.contrib.faults.deploying import POLL, Shop, main, operate
 from tests.project.runner import ROOT
-from tests.released import V0_7_0, released_build
+from tests.released import LATEST, released_build
 
 NODES = 1, 2, 3
-CLAIMS = "POST /v1/runs:claim"
 STEPS = "POST /v1/transactions/{id}/steps"
-LISTS = "GET /v1/transactions"
-VOTES = "POST /v1/transactions/{id}/votes"
 _COUNT = re.compile(
     r'^raftcoord_request_seconds_count\{method="(\w+)",route="(.+)",status="(\d+)"\} (\S+)', re.M
 )
 
 
 class Nodes:
-    """Three nodes that begin as 0.7.0. `exits` ends them."""
+    """Three nodes that begin with the latest release. `exits` ends them."""
 
     def __init__(self, folder: Path, exits: ExitStack) -> None:
         self.cluster = exits.enter_context(closing(LocalCluster(folder, fake=False)))
-        self.cluster.environment[PROGRAM] = shlex.join([*BUILD, str(released_build(V0_7_0))])
+        self.cluster.environment[PROGRAM] = shlex.join([*BUILD, str(released_build(LATEST))])
         self.cluster.up()
         self._running = set(NODES)
-        self.wait_for_level(V0_7_0.level)
+        self.wait_for_level(LATEST.level)
 
     def _port(self, number: int) -> int:
         return self.cluster.port + number - 1
@@ -87,25 +81,23 @@ class Nodes:
     def wait_for_level(self, level: int) -> None:
         wait_for(lambda: self.levels() == {level}, f"level {level}", interval=POLL)
 
-    def responses(self, *requests: str, status: int = 200) -> int:
-        """Return how many of these requests the running nodes have answered with a status."""
+    def responses(self, request: str) -> int:
+        """Return how often the running nodes have answered a request with success."""
         texts = (download(self._port(each), "/metrics").decode() for each in self._running)
         return sum(
             int(float(count))
             for method, route, code, count in _COUNT.findall("".join(texts))
-            if f"{method} {route}" in requests and int(code) == status
+            if f"{method} {route}" == request and code == "200"
         )
 
 
 class UpgradingShop(Shop):
-    """A shop that begins with release 0 on raftcoord 0.7.0."""
+    """A shop that begins with raftcoord's latest release."""
 
     def __init__(self, nodes: Nodes, exits: ExitStack, *, runs: int, backlog: int) -> None:
-        self._old_build = released_build(V0_7_0)
+        self._old_build = released_build(LATEST)
         self._survivor: Child | None = None
-        super().__init__(
-            nodes.cluster, exits, runs=runs, backlog=backlog, release=0, build=self._old_build
-        )
+        super().__init__(nodes.cluster, exits, runs=runs, backlog=backlog, build=self._old_build)
         self._members = nodes
         words = "raftcoord", "tx", "recover", "--follow", "--dsn", self._server.dsn
         self._old_relay: Child = self._start("relay", *words)
@@ -115,10 +107,8 @@ class UpgradingShop(Shop):
         nodes = [partial(self._upgrade_node, number) for number in NODES]
         return [self._upgrade_first_worker, *nodes, self._upgrade_second_worker, self.deploy]
 
-    def _add_worker(self, *options: str) -> None:
-        if self._release == 0 and self._build == ROOT:  # it has no `db=` that names the outbox
-            options += ("--database", self._server.dsn)
-        super()._add_worker(*options)
+    def _add_worker(self) -> None:
+        super()._add_worker()
         # Kills and stops hit the first worker.
         self._workers.sort(key=lambda worker: worker is self._survivor)
 
@@ -128,57 +118,37 @@ class UpgradingShop(Shop):
         self._survivor = self._workers[-1]
         self._build = self._old_build  # for the successors of the other worker
         self._expect_both_to_work()
-        assert all(map(self._members.responses, (LISTS, VOTES)))
 
     def _upgrade_node(self, number: int) -> None:
         """Stop a node while the orders flow, and start it while both workers are in a step."""
         nodes = self._members
-        is_last = number == NODES[-1]
         nodes.wait_until_safe(number)
         self._occupy_workers()
         nodes.stop(number)
-        if is_last:  # only new nodes are running, and they must refuse claims at the old level
-            wait_for(lambda: nodes.responses(CLAIMS, status=404), "a refusal", interval=POLL)
         with self._holding_steps(*self._workers):
-            assert nodes.levels() == {V0_7_0.level}
-            assert not nodes.responses(CLAIMS, STEPS)
+            assert nodes.levels() == {LATEST.level}
             nodes.start_upgraded(number)
-            if is_last:
+            if number == NODES[-1]:
                 nodes.wait_for_level(LEVELS.highest)
         self.counts["upgraded nodes"] += 1
-        if is_last:
-            wait_for(lambda: nodes.responses(CLAIMS), "the new worker's claim", interval=POLL)
-            self._expect_both_to_work()
-            wait_for(lambda: nodes.responses(STEPS), "the new worker's step", interval=POLL)
+        self._expect_both_to_work()
 
     def _upgrade_second_worker(self) -> None:
-        self.counts["requests to steps beside a worker of 0.7.0"] = self._members.responses(STEPS)
         self._build = ROOT
         self._replace_worker(is_aimed=True)
         assert self._old_relay.alive, self._old_relay.describe_exit()
         self._old_relay.stop()
-        self._expect_only_claims()
+        self._expect_both_to_work()
+        assert self._survivor in self._workers
         self._survivor = None
         self._workers.reverse()  # the oldest is first again
 
     def _expect_both_to_work(self) -> None:
-        with self._holding_steps(*self._workers):
-            pass
-
-    def _expect_only_claims(self) -> None:
-        """Assert that the worker from before the rise of the level neither votes nor lists."""
-        assert self._survivor in self._workers
+        """Wait until each worker has begun a step, and one more step has been recorded."""
         responses = self._members.responses
-        votes = responses(VOTES)
-        self._expect_both_to_work()
-        began = time.monotonic()
-        lists = responses(LISTS)
-        time.sleep(4 * LIST_INTERVAL)
-        lists = responses(LISTS) - lists
-        # Each worker's recovery of the database lists the transactions too, but less often.
-        recoveries = WORKERS * math.ceil((time.monotonic() - began) / FOLLOW_EVERY)
-        assert lists <= recoveries, "a worker still lists the runs"
-        assert responses(VOTES) == votes, "a worker still locks the runs"
+        with self._holding_steps(*self._workers):
+            steps = responses(STEPS)
+        wait_for(lambda: responses(STEPS) > steps, "a recorded step", interval=POLL)
 
 
 def run(folder: Path, *, runs: int, deployments: int, kills: int, backlog: int) -> Counter[str]:

@@ -18,7 +18,7 @@ from raftcoord.testing import MemoryCluster
 from tests.contrib.harness.helpers import run_released
 from tests.contrib.harness.servers import USER, Bouncer, Server
 from tests.contrib.postgres.helpers import url
-from tests.released import V0_5_0
+from tests.released import LATEST, V0_5_0, Release, each_of
 
 
 @pytest.fixture
@@ -49,15 +49,20 @@ def test_a_timeout_ends_the_wait_for_a_frozen_holder(
     assert server.do("table effects") == []
 
 
-def test_the_released_build_shares_the_rows(
-    server: Server, db: Connection, raftcoord_cluster: MemoryCluster, raftcoord_client: Client
+@each_of(V0_5_0, LATEST)
+def test_the_rows_of_a_release_fence_former_holders(
+    release: Release,
+    server: Server,
+    db: Connection,
+    raftcoord_cluster: MemoryCluster,
+    raftcoord_client: Client,
 ) -> None:
     with raftcoord_client.lock("ä") as grant, raftcoord_client.election("a").lead() as term:
         pass
     code = """with client.lock("ä") as grant: postgres.fence(db, grant)
     with client.election("a").lead() as term: postgres.fence(db, term)
     postgres.fence(db, name="a", token=2)"""
-    run_released(V0_5_0, code, server.dsn, raftcoord_cluster)
+    run_released(release, code, server.dsn, raftcoord_cluster)
     for former in ({"grant": grant}, {"grant": term}, {"name": "a", "token": 1}):
         with pytest.raises(GuardFailed):
             present(db, **former)

@@ -14,7 +14,7 @@ from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.harness.helpers import each_release_with_tables, run_released
 from tests.contrib.harness.servers import USER, Server
-from tests.released import V0_1_0B, V0_2_0, Release
+from tests.released import LATEST, V0_1_0B, V0_2_0, Release
 
 Connect = Callable[[str], Connection]
 APPLICATIONS = "owner", "Web App", "member"
@@ -176,15 +176,14 @@ def test_a_role_without_create_keeps_using_the_released_tables(
     fence(None, guest)
 
 
-@each_release_with_tables
-def test_the_released_build_uses_the_new_tables(
-    release: Release, shop: str, connect: Connect, raftcoord_cluster: MemoryCluster
+def test_the_latest_release_uses_the_new_tables(
+    shop: str, connect: Connect, raftcoord_cluster: MemoryCluster
 ) -> None:
     send(None, connect(USER))
     code = """with postgres.transaction(client, {"shop": db}): pass
     with postgres.step(db, Message("test", 1, "stock")): postgres.send(db, {"a": "http://a.example"})
     assert len(postgres.recover(client, db)) == 2"""
-    run_released(release, code, f"{shop} user=owner", raftcoord_cluster)
+    run_released(LATEST, code, f"{shop} user=owner", raftcoord_cluster)
 
 
 @pytest.mark.parametrize("writer", ["released", "current"])
@@ -203,6 +202,6 @@ def test_either_build_begins_the_sagas_that_the_other_has_queued(
     else:
         with db.transaction():
             sql.saga(db, {"approval": None}, meta={"n": 7}, order="a")
-        run_released(V0_2_0, "postgres.recover(client, db, wait=0)", shop, raftcoord_cluster)
+        run_released(LATEST, "postgres.recover(client, db, wait=0)", shop, raftcoord_cluster)
     ((number,),) = db.execute("select transaction from raftcoord.queue")
     assert raftcoord_client.transaction_state(number)["meta"] == {"n": 7}

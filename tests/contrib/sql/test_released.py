@@ -1,4 +1,7 @@
-"""A release and this build share their tables and prepared parts in MySQL, MariaDB and SQLite."""
+"""Tables and prepared parts in MySQL, MariaDB and SQLite, across releases.
+
+This build continues from those of every release, and the latest release from those of this build.
+"""
 
 import pytest
 
@@ -8,7 +11,15 @@ from tests.cluster.harness import wait_for
 from tests.contrib.sql.banks import WITHDRAWAL, each_xa
 from tests.contrib.sql.databases import DAY, age, execute, on
 from tests.contrib.sql.programs import DO, UNDO, apply, count_rows, effects
-from tests.released import V0_6_0, V0_7_0, V0_8_0, each_release_since, output_of, released_build
+from tests.released import (
+    V0_6_0,
+    V0_7_0,
+    V0_8_0,
+    each_release_since,
+    latest_release,
+    output_of,
+    released_build,
+)
 
 each_release = each_release_since(V0_6_0)
 each_database = on("mysql", "mariadb", "sqlite")
@@ -98,7 +109,7 @@ def test_this_build_continues_from_the_released_rows(database, run_released, raf
         sql.fence(db, name="ä", token=1)
 
 
-@each_release
+@latest_release
 @on("mariadb")
 def test_the_releases_recovery_keeps_a_key_for_35_days(database, run_released, raftcoord_cluster):
     with raftcoord_cluster.client() as client:
@@ -111,7 +122,7 @@ def test_the_releases_recovery_keeps_a_key_for_35_days(database, run_released, r
         assert count_rows(database, "steps") == rows
 
 
-@each_release
+@latest_release
 @each_database
 def test_the_release_continues_from_the_new_rows(database, run_released, raftcoord_client):
     db = database.connect()
@@ -135,7 +146,7 @@ def test_this_build_commits_a_part_that_the_release_prepared(bank, run_released)
     assert bank.amount() == 70
 
 
-@each_release
+@latest_release
 @each_xa
 def test_the_release_commits_a_part_that_this_build_prepared(bank, run_released):
     number, part = bank.decided()
@@ -167,7 +178,7 @@ def test_this_build_relays_the_released_row_of_a_saga(database, run_released, ra
     check_run(raftcoord_client, sent, key)
 
 
-@each_release_since(V0_7_0)
+@latest_release
 @each_database
 def test_the_release_relays_the_new_row_of_a_saga(database, run_released, raftcoord_client):
     db = database.connect()
@@ -196,7 +207,7 @@ def test_this_build_recognizes_the_released_key_of_a_transfer(bank, run_released
     assert (repeat.value.result, bank.amount()) == ("first", 70)
 
 
-@each_release_since(V0_8_0)
+@latest_release
 @each_xa
 def test_the_release_recognizes_the_new_key_of_a_transfer(bank, run_released):
     transfer(bank, {"n": 30})

@@ -1,9 +1,6 @@
 """The scenarios in which an operator runs the scripts again, on the wrong host, or after a loss."""
 
 import json
-import subprocess
-import tarfile
-from io import BytesIO
 
 from cluster.harness.waiting import wait_for
 from raftcoord import __version__
@@ -19,7 +16,7 @@ from tests.project.hosts.procedures import (
 from tests.project.hosts.site import NODES, WHEEL, Site
 from tests.project.hosts.steps import steps_under
 from tests.project.runner import ROOT
-from tests.released import V0_7_0, released_build
+from tests.released import V0_8_0, released_build, released_manual
 
 
 def repeated_installation(site: Site) -> None:
@@ -168,19 +165,11 @@ def repeated_restore(site: Site) -> None:
     n1.run("sh n1/restore.sh orders.snap")
 
 
-def upgrade_from_0_7_0(site: Site) -> None:
-    """Install 0.7.0 by its own manual, upgrade it, and go back with a restore."""
-    archive = subprocess.check_output(["git", "archive", V0_7_0.commit, "docs"], cwd=ROOT)
-    with tarfile.open(fileobj=BytesIO(archive)) as files:
-        files.extractall(site.folder, filter="data")
-    site.use_build(released_build(V0_7_0))
-    for heading in ("Install", "Configure"):
-        site.follow(DEPLOYMENT, heading, docs=site.folder / "docs")
-    start, show = steps_under(DEPLOYMENT, "Start", site.folder / "docs")
-    site.carry_out(start)
-    site.workstation.run(f"{show.blocks[0][1].rstrip()} --wait 1m")
-    site.workstation.run("export RAFTCOORD_CREDENTIAL=$(raftcoord access begin)")
-    assert versions(site) == ["0.7.0"] * 3
+def upgrade_from_0_8_0(site: Site) -> None:
+    """Install 0.8.0 by its own manual, upgrade it, and go back with a restore."""
+    site.use_build(released_build(V0_8_0))
+    site.follow(DEPLOYMENT, "Install", docs=released_manual(V0_8_0) / "docs")
+    assert versions(site) == ["0.8.0"] * 3
 
     site.use_build(ROOT)
     backup, install, *switch = steps_under(UPGRADES, "Upgrade")
@@ -193,20 +182,17 @@ def upgrade_from_0_7_0(site: Site) -> None:
             for step in switch:
                 site.carry_out(step, n1=name)
             site.settle()
-            assert versions(site) == [__version__] * done + ["0.7.0"] * (3 - done)
+            assert versions(site) == [__version__] * done + ["0.8.0"] * (3 - done)
             seen_by_n1 = json.loads(site.request(site.credential(), "GET", "/v1/cluster")[1])
             assert [member["version"] for member in seen_by_n1["members"]] == versions(site)
         client.keys.put("after-upgrade", 1)
 
-    site.workstation.run(
-        "raftcoord deploy init orders 10.0.0.1 10.0.0.2 10.0.0.3 --keys .\n"
-        "cp before-upgrade.snap orders.snap"
-    )
+    site.workstation.run("cp before-upgrade.snap orders.snap")
     for name in NODES:
         site[name].run("systemctl stop raftcoord")
         site[name].run("mv -T --backup=numbered /opt/raftcoord.~1~ /opt/raftcoord")
     site.follow(RUNBOOKS, "Restore a backup")
-    assert versions(site) == ["0.7.0"] * 3
+    assert versions(site) == ["0.8.0"] * 3
     expect_state(site, {"before-upgrade"}, old.token)
     site["n3"].run("systemctl stop raftcoord; rm -r /var/lib/raftcoord; sh n3/install.sh")
     site.settle()

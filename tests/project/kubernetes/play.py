@@ -31,7 +31,7 @@ from tests.project.kubernetes.network import DNS_CACHE, background
 from tests.project.kubernetes.pods import Pod
 from tests.project.kubernetes.statefulset import PATIENCE, StatefulSet
 from tests.project.runner import ROOT
-from tests.released import V0_1_0B, released_build
+from tests.released import LATEST, released_build
 
 PAGE = (ROOT / "docs" / "operate/kubernetes.md").read_text()
 STOP_WAIT = "RAFTCOORD_NODE_STOP_WAIT"
@@ -239,8 +239,7 @@ class Play:
 
     def upgrade(self) -> None:
         current = copy.deepcopy(self.set.container)
-        self.remove_protection()
-        self.set.container["image"] = str(released_build(V0_1_0B))
+        self.set.container["image"] = str(released_build(LATEST))
         self.install(is_closed=False)  # and it stays open
         with self.load("upgrade"):
             with self.set.apply():

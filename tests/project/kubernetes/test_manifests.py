@@ -19,7 +19,7 @@ from raftcoord.server.process import _host_names
 from tests.project.kubernetes.network import DNS_CACHE
 from tests.project.kubernetes.pods import environment
 from tests.project.runner import ROOT
-from tests.released import V0_1_0B, released_build
+from tests.released import LATEST, released_build
 
 MANIFESTS = ROOT / "docs" / "deploy" / "kubernetes"
 SHUTDOWN = 5
@@ -99,7 +99,7 @@ def test_no_request_fails_during_the_procedures(tmp_path: Path) -> None:
 @pytest.mark.timeout(900)
 def test_no_request_fails_during_a_rollout(tmp_path: Path) -> None:
     """Two plays run at a time, because they mostly wait for DNS caches and grace periods."""
-    released_build(V0_1_0B)  # for the upgrade; skips the test outside a clone
+    released_build(LATEST)  # for the upgrade; skips the test outside a clone
     versions = {
         "rollout_beside_an_unready_pod": "1.34",
         "rollout": "1.33",

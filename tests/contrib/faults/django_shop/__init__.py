@@ -1,4 +1,7 @@
-"""The Django project that `tests.contrib.faults.deploying` runs. Only its modules import Django."""
+"""The Django project that `tests.contrib.faults.deploying` runs. Only its modules import Django.
+
+`upgrading` also runs it with raftcoord's latest release, so it may use only names that exist there.
+"""
 
 POOL_SIZE = 10
 PARTS = 7

@@ -1,4 +1,4 @@
-"""What the steps of an order do, in every release. raftcoord 0.7.0 imports this module too."""
+"""What the steps of an order do."""
 
 import os
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The saga of an order. Release 0 has only `former_steps`, and release 2 adds a hook."""
+"""The saga of an order. Release 2 of the shop adds a hook."""
 
 from functools import cache
 from typing import Any
@@ -7,7 +7,7 @@ from django.conf import settings
 
 from raftcoord.client import Message, Saga
 from raftcoord.contrib import sql
-from tests.contrib.faults.django_shop import actions, former_steps
+from tests.contrib.faults.django_shop import actions
 
 _LIMITS: dict[str, dict[str, Any]] = {"hanging": {"timeout": 4}, "silent": {"vote_attempts": 3}}
 """Only the orders that cannot succeed get a tight limit, so that a slow machine ends no other."""
@@ -38,13 +38,8 @@ def cancel(message: Message) -> None:
 def saga_for(kind: str) -> Saga:
     """Return the saga with the limits for a kind of order. A run keeps them in any worker."""
     options = {"ttl": 10, "retry_interval": 0.25, "timeout": 3600, **_LIMITS.get(kind, {})}
-    if settings.RELEASE == 0:
-        saga = Saga("checkout", undo="in_order", **options)  # the order is cancelled last
-        former_steps.add_to(saga, retired=False)
-        return saga
     shop = sql.Database("default")
     saga = Saga("checkout", around=actions.printed, **options)
-    former_steps.add_to(saga, retired=True)
     saga.step(actions.reserve, db=shop).undo(actions.release)
     saga.step(charge).undo(refund)
     saga.on_commit(actions.ship, db=shop)

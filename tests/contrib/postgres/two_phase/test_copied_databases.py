@@ -27,7 +27,7 @@ from tests.contrib.harness.parts import (
 )
 from tests.contrib.harness.servers import Server, programs
 from tests.project.runner import ROOT
-from tests.released import V0_7_0, Release
+from tests.released import LATEST, V0_7_0, Release
 
 Connection = psycopg.Connection[Any]
 SHOP = "shop_with_a_long_name_1"
@@ -335,29 +335,39 @@ def test_recovery_ignores_the_meta_of_other_programs(world: World, meta: dict[st
     assert world.recover(world.source) == []
 
 
-@each_release_with_tables
-def test_each_build_finishes_and_reports_the_parts_of_the_other(
-    world: World, release: Release
-) -> None:
+def test_the_latest_release_finishes_and_reports_the_parts_of_this_build(world: World) -> None:
     source = world.source
     source.do(TRUNCATE_ALL)
     for _ in range(2):
         world.abandon(source)
     source.lose_part()
     source.do("update raftcoord.branches set at = at - interval '1 year'")
-    die_after_the_decision = "postgres.transactions._apply_decision = lambda *_: None"
+    code = """outcomes = [part.outcome for part in postgres.recover(client, db)]
+    assert outcomes == ["committed", "damaged"], outcomes"""
+    run_released(LATEST, code, source.dsn, world.cluster)
+    assert source.count("raftcoord.branches where starts_with(gid, 'server:')") == 1
+    assert (world.recover(source), source.count()) == (["damaged"], 1)
+
+
+@each_release_with_tables
+def test_this_build_finishes_and_reports_the_parts_of_a_release(
+    world: World, release: Release
+) -> None:
+    source = world.source
+    source.do("drop schema raftcoord cascade; truncate orders")
+    die_after_the_decision = (
+        "from raftcoord.contrib.postgres import transactions;"
+        " transactions._apply_decision = lambda *_: None"
+    )
     if release.level >= V0_7_0.level:
         die_after_the_decision = (
             "from raftcoord.contrib.sql.two_phase import stages; from unittest import mock;"
             " stages.apply_decision = mock.AsyncMock()"
         )
-    code = f"""outcomes = [part.outcome for part in postgres.recover(client, db)]
-    assert outcomes == ["committed", "damaged"], outcomes
-    {die_after_the_decision}
+    code = f"""{die_after_the_decision}
     for _ in range(2):
         with psycopg.connect(sys.argv[1]) as dying, postgres.transaction(client, {{"a": dying}}):
             dying.execute("insert into orders values (1)")"""
     run_released(release, code, source.dsn, world.cluster)
     source.lose_part()
-    assert source.count("raftcoord.branches where starts_with(gid, 'server:')") == 1
-    assert (world.recover(source), source.count()) == (["committed", "damaged", "damaged"], 2)
+    assert (world.recover(source), source.count()) == (["committed", "damaged"], 1)

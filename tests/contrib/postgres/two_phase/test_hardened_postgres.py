@@ -23,7 +23,7 @@ from tests.contrib.harness.parts import (
     locate,
 )
 from tests.contrib.harness.servers import Server
-from tests.released import V0_5_0
+from tests.released import LATEST
 
 Connection = psycopg.Connection[Any]
 WITHOUT_MD5 = """
@@ -144,7 +144,7 @@ def test_setup_stores_the_md5_for_short_and_long_names(server: Server) -> None:
                 assert value(db, "select id from raftcoord.database") == expected
 
 
-def test_version_0_5_finds_the_arrival_of_this_build(
+def test_the_latest_release_finds_the_arrival_of_this_build(
     server: Server, raftcoord_cluster: MemoryCluster, raftcoord_client: Client
 ) -> None:
     dsn = create(server)
@@ -153,10 +153,13 @@ def test_version_0_5_finds_the_arrival_of_this_build(
         order(raftcoord_client, db)
         here = locate(db)
         assert here.server is not None
-        code = f"""from raftcoord.contrib.postgres import copies
-    here = copies.locate(db)
+        code = f"""from raftcoord.contrib.sql.blocking import complete
+    from raftcoord.contrib.sql.databases import blocking
+    parts = blocking(db).parts()
+    complete(parts.check())
+    here = complete(parts.locate())
     assert (here.database, *here.server[:2]) == {(here.database, *here.server[:2])}, here"""
-        run_released(V0_5_0, code, dsn, raftcoord_cluster)
+        run_released(LATEST, code, dsn, raftcoord_cluster)
         assert len(db.execute(ARRIVALS).fetchall()) == 1
 
 
