@@ -16,9 +16,6 @@ class Jobs:
     def __len__(self) -> int:
         return len(self._futures)
 
-    def __contains__(self, key: object) -> bool:
-        return key in self._futures
-
     def futures(self) -> Collection[Any]:
         """Return the futures of the jobs that `collect` has not removed."""
         return self._futures.values()
