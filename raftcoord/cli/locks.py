@@ -14,8 +14,7 @@ import click
 
 from raftcoord.cli.shared.common import (
     AS_JSON,
-    CLIENT_NAME,
-    NODES,
+    CONNECTION,
     duration,
     echo,
     fail,
@@ -24,7 +23,6 @@ from raftcoord.cli.shared.common import (
     next_waiters,
     show,
     time_of_day,
-    tls_options,
     warn,
     with_client,
 )
@@ -158,9 +156,7 @@ def _has_value(parameter: click.Parameter) -> bool:
     type=duration(),
     help="Time from the grant during which others cannot get the lock, even if COMMAND ends.",
 )
-@NODES
-@CLIENT_NAME
-@tls_options
+@CONNECTION
 def run(
     name: str,
     command: tuple[str, ...],

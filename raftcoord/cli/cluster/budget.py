@@ -1,6 +1,5 @@
 """`raftcoord budget`: show the use of the memory budget, and change its limits."""
 
-from collections.abc import Callable
 from typing import Any
 
 import click
@@ -11,6 +10,7 @@ from raftcoord.cli.shared.common import (
     echo_json,
     get,
     getter,
+    options,
     show,
     warn,
     with_client,
@@ -49,14 +49,13 @@ def show_budget(client: Client, as_json: bool) -> None:
         _print(found)
 
 
-def _limit_options(command: Callable[..., None]) -> Callable[..., None]:
-    for name, limit in reversed(LIMITS.items()):
-        command = click.option(f"--{name}", metavar="SIZE", help=limit.meaning)(command)
-    return command
+_LIMIT_OPTIONS = [
+    click.option(f"--{name}", metavar="SIZE", help=limit.meaning) for name, limit in LIMITS.items()
+]
 
 
 @budget.command("set")
-@_limit_options
+@options(*_LIMIT_OPTIONS)
 @click.option(
     "--shrink/--no-shrink",
     default=None,

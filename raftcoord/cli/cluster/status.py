@@ -10,13 +10,11 @@ from raftcoord.cli.cluster.asking import read_node
 from raftcoord.cli.cluster.reports import distinct_records, most_informative
 from raftcoord.cli.shared.common import (
     AS_JSON,
-    CLIENT_NAME,
-    NODES,
+    CONNECTION,
     echo,
     fail,
     getter,
     show,
-    tls_options,
 )
 from raftcoord.cli.shared.old_nodes import require_supported
 from raftcoord.client import Unavailable
@@ -29,9 +27,7 @@ from raftcoord.errors import CallerError, RaftcoordError, Unauthenticated
 
 
 @click.command()
-@NODES
-@CLIENT_NAME
-@tls_options
+@CONNECTION
 @AS_JSON
 def status(nodes: str, ca: str | None, as_json: bool) -> None:
     """Show each node's role, leader, revision and problems.

@@ -4,7 +4,7 @@ import os
 import re
 import sys
 from base64 import b64encode
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import closing
 from typing import Any, BinaryIO, Final, NoReturn
 from urllib.parse import quote
@@ -20,6 +20,7 @@ from raftcoord.cli.shared.common import (
     echo_json,
     get,
     getter,
+    options,
     show,
     warn,
     with_client,
@@ -41,29 +42,26 @@ def key() -> None:
     """Read, write, list and watch keys."""
 
 
-def _conditions(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the options that make a write conditional."""
-    for option in (
-        click.option(
-            "--guard",
-            "guards",
-            type=(str, click.IntRange(0)),
-            metavar="LOCK TOKEN",
-            multiple=True,
-            help="Only while LOCK is held with TOKEN. Repeatable.",
-        ),
-        click.option(
-            "--fenced", is_flag=True, help="Only while the enclosing `lock run` holds its lock."
-        ),
-        click.option(
-            "--if-version",
-            type=click.IntRange(0),
-            metavar="N",
-            help="Only if the key is at this version; 0 means that it does not exist.",
-        ),
-    ):
-        command = option(command)
-    return command
+_CONDITIONS = options(
+    click.option(
+        "--if-version",
+        type=click.IntRange(0),
+        metavar="N",
+        help="Only if the key is at this version; 0 means that it does not exist.",
+    ),
+    click.option(
+        "--fenced", is_flag=True, help="Only while the enclosing `lock run` holds its lock."
+    ),
+    click.option(
+        "--guard",
+        "guards",
+        type=(str, click.IntRange(0)),
+        metavar="LOCK TOKEN",
+        multiple=True,
+        help="Only while LOCK is held with TOKEN. Repeatable.",
+    ),
+)
+"""The options that make a write conditional."""
 
 
 def _guards(given: _Guards, fenced: bool) -> list[dict[str, Any]]:
@@ -147,7 +145,7 @@ class _PutCommand(click.Command):
 @click.option(
     "--ttl", type=duration(MIN_TTL, MAX_TTL), help="Delete the key after this time. Default: never."
 )
-@_conditions
+@_CONDITIONS
 @click.option("--json", "as_json", is_flag=True, help="Print the key's new version as JSON.")
 @with_client
 def put(
@@ -198,7 +196,7 @@ def _read_value(argument: str | None, file: BinaryIO | None, form: str | None) -
 @click.argument("name", metavar="KEY", required=False)
 @click.option("--prefix", is_flag=True, help="Delete all keys that start with KEY.")
 @click.option("--all", "everything", is_flag=True, help="Delete all keys; takes no KEY.")
-@_conditions
+@_CONDITIONS
 @click.option("--json", "as_json", is_flag=True, help="Print the number of deleted keys as JSON.")
 @with_client
 def delete(

@@ -37,6 +37,7 @@ UNKNOWN_AGES = (
     " command after health.max_step_age"
 )
 """End of the warning about a response that is `incomplete`."""
+_Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 _FILE = click.Path(dir_okay=False)
 _UNITS = "The units are ms, s, m, h and d, as in 10m or 1h30m."
 
@@ -68,66 +69,65 @@ def _export_as(variable: str) -> Any:
     return keep
 
 
-def _cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options that select the cluster: --nodes and --cluster."""
-    for option in (
-        click.option(
-            "--cluster",
-            metavar="NAME",
-            callback=_export_as(cluster_name.VARIABLE),
-            expose_value=False,
-            help="Use only nodes with this cluster.name. Default: $RAFTCOORD_CLUSTER_NAME.",
-        ),
-        click.option(
-            "--nodes",
-            envvar="RAFTCOORD_NODES",
-            default=DEFAULT,
-            show_default=True,
-            help="Cluster addresses as comma-separated host:port; also from $RAFTCOORD_NODES.",
-        ),
-    ):
-        command = option(command)
-    return command
+def options(*decorators: _Decorator) -> _Decorator:
+    """Combine options into one decorator. `--help` lists them in this order."""
+
+    def add(command: Callable[..., Any]) -> Callable[..., Any]:
+        for decorator in reversed(decorators):
+            command = decorator(command)
+        return command
+
+    return add
 
 
-NODES = _cluster_options
-
-
-def tls_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options for https:// nodes: --ca, --cert and --key."""
-    for option in (
-        click.option(
-            "--key",
-            "own_key",  # `ring get` has an argument named "key"
-            type=_FILE,
-            callback=_export_as(addresses.KEY),
-            expose_value=False,
-            help="Private key for --cert. Default: $RAFTCOORD_KEY.",
-        ),
-        click.option(
-            "--cert",
-            "own_cert",
-            type=_FILE,
-            callback=_export_as(addresses.CERT),
-            expose_value=False,
-            help="Client certificate (PEM). Default: $RAFTCOORD_CERT.",
-        ),
-        click.option(
-            "--ca",
-            type=_FILE,
-            help="CA certificates (PEM) for https:// nodes. Default: $RAFTCOORD_CA.",
-        ),
-    ):
-        command = option(command)
-    return command
-
-
+NODES = options(
+    click.option(
+        "--nodes",
+        envvar="RAFTCOORD_NODES",
+        default=DEFAULT,
+        show_default=True,
+        help="Cluster addresses as comma-separated host:port; also from $RAFTCOORD_NODES.",
+    ),
+    click.option(
+        "--cluster",
+        metavar="NAME",
+        callback=_export_as(cluster_name.VARIABLE),
+        expose_value=False,
+        help="Use only nodes with this cluster.name. Default: $RAFTCOORD_CLUSTER_NAME.",
+    ),
+)
+"""The options that select the cluster."""
+tls_options = options(
+    click.option(
+        "--ca",
+        type=_FILE,
+        help="CA certificates (PEM) for https:// nodes. Default: $RAFTCOORD_CA.",
+    ),
+    click.option(
+        "--cert",
+        "own_cert",
+        type=_FILE,
+        callback=_export_as(addresses.CERT),
+        expose_value=False,
+        help="Client certificate (PEM). Default: $RAFTCOORD_CERT.",
+    ),
+    click.option(
+        "--key",
+        "own_key",  # `ring get` has an argument named "key"
+        type=_FILE,
+        callback=_export_as(addresses.KEY),
+        expose_value=False,
+        help="Private key for --cert. Default: $RAFTCOORD_KEY.",
+    ),
+)
+"""The options for https:// nodes."""
 CLIENT_NAME = click.option(
     "--client-name",
     callback=_export_as(owners.CLIENT_NAME),
     expose_value=False,
     help="Name shown in holders, waiters and sessions. Default: $RAFTCOORD_CLIENT_NAME.",
 )
+CONNECTION = options(NODES, CLIENT_NAME, tls_options)
 SINCE = click.option(
     "--after",
     "since",
@@ -202,15 +202,13 @@ def refuse_as_root(path: str) -> None:
 def with_client(command: Callable[..., None]) -> Callable[..., None]:
     """Decorate a command: add the connection options, pass a client, and report errors."""
 
-    @NODES
-    @CLIENT_NAME
-    @tls_options
+    @CONNECTION
     @functools.wraps(command)
-    def run(nodes: str, ca: str | None, **options: Any) -> None:
+    def run(nodes: str, ca: str | None, **values: Any) -> None:
         try:
             with Client(nodes, ca=ca) as client:
                 try:
-                    command(client, **options)
+                    command(client, **values)
                 except (KeyError, NotFound):  # an old node lacks fields and routes
                     require_supported(get(client, "/v1/status"), functools.partial(get, client))
                     raise
