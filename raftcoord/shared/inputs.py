@@ -99,6 +99,14 @@ def parse_duration(text: str) -> float | None:
     return float(total)
 
 
+def format_duration(seconds: float) -> str:
+    """Format a duration in the largest unit of which it has at least two."""
+    for size, unit in ((86_400, "d"), (3_600, "h"), (60, "min")):
+        if seconds >= 2 * size:
+            return f"{seconds // size:.0f} {unit}"
+    return f"{seconds:.0f} s"
+
+
 def parse_size(text: str) -> int | None:
     """Return the whole bytes of a size such as 4096, 300MB or 1.5GiB; None if it is not one."""
     size = _number(text.strip(), _BYTES)

@@ -17,6 +17,7 @@ from raftcoord.cli.shared.common import (
 )
 from raftcoord.client import Client
 from raftcoord.client.extensions import request
+from raftcoord.shared.inputs import format_duration
 from raftcoord.shared.kinds import LIMITS
 
 _PATH = "/v1/budget"
@@ -124,12 +125,7 @@ def _size(size: int | None) -> str | None:
 
 
 def _time_left(seconds: float | None) -> str | None:
-    if seconds is None:
-        return None
-    for size, unit in ((86_400, "d"), (3_600, "h"), (60, "min")):
-        if seconds >= 2 * size:
-            return f"{seconds // size:.0f} {unit}"
-    return f"{seconds:.0f} s"
+    return None if seconds is None else format_duration(seconds)
 
 
 def _owner(largest: dict[str, Any] | None) -> str | None:

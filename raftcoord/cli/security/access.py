@@ -29,7 +29,7 @@ from raftcoord.commands.access import VERBS, AccessBounds
 from raftcoord.errors import AccessOpen, OutcomeUnknown, RaftcoordError
 from raftcoord.server.config.config import load
 from raftcoord.server.handling.auth import operator_credential
-from raftcoord.server.operations import health_problems
+from raftcoord.shared.inputs import format_duration
 from raftcoord.shared.kinds import Kind
 
 _OUTPUT = click.option(
@@ -151,7 +151,7 @@ def list_credentials(client: Client, as_json: bool) -> None:
     def left(times: dict[str, Any]) -> str:
         if times["expires_in"] is None:
             return "never"
-        return health_problems.duration(times["expires_in"]) if times["expires_in"] else "expired"
+        return format_duration(times["expires_in"]) if times["expires_in"] else "expired"
 
     found = [
         {"identity": identity["name"], **times}

@@ -8,6 +8,7 @@ from typing import Final
 
 from raftcoord.consensus.status import TAIL_CUT
 from raftcoord.server.schemas.cluster import HealthRecord, HealthReport
+from raftcoord.shared.inputs import format_duration
 
 _SET_BUDGET: Final = "`raftcoord budget set --memory SIZE`"
 _MORE_MEMORY: Final = f"give the node more memory, or lower the budget with {_SET_BUDGET}"
@@ -238,7 +239,7 @@ class HealthProblem:
         self.subject = {name: it for name, it in values.items() if isinstance(it, str)}
         self.figures = {name: it for name, it in values.items() if not isinstance(it, str)}
         if "seconds" in values:
-            values["seconds"] = duration(self.figures["seconds"])
+            values["seconds"] = format_duration(self.figures["seconds"])
         self.text = TEMPLATES[code].format_map(values)
 
     def __repr__(self) -> str:
@@ -258,11 +259,3 @@ def report(problems: list[HealthProblem], warnings: list[HealthProblem]) -> Heal
         "problem_records": [problem.record() for problem in problems],
         "warning_records": [warning.record() for warning in warnings],
     }
-
-
-def duration(seconds: float) -> str:
-    """Format a duration in the largest unit of which it has at least two."""
-    for size, unit in ((86_400, "d"), (3_600, "h"), (60, "min")):
-        if seconds >= 2 * size:
-            return f"{seconds // size:.0f} {unit}"
-    return f"{seconds:.0f} s"
