@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from operator import index
@@ -136,8 +135,7 @@ class RingCache:
         self.is_closed = False
         self._connection = connection
         self.name = name
-        self._listeners: dict[Listener, None] = {}
-        self._lock = threading.Lock()
+        self._listeners: list[Listener] = []
         self._target = f"/v1/rings/{quote(name, safe='')}"
         self._subscription = Subscription(connection, name, f"{self._target}/watch", self._apply)
         self._is_wanted = False
@@ -198,12 +196,11 @@ class RingCache:
                 del members[name]
             members.update({member["id"]: member for member in update["members"]})
         snapshot = RingSnapshot(latest, {name: members[name] for name in sorted(members)}, former)
-        with self._lock:
-            self.snapshot, listeners = snapshot, list(self._listeners)
+        self.snapshot = snapshot
         self._updated.set()
         self._updated.clear()
         if former is None or (former.version, former.members) != (snapshot.version, members):
-            for listener in listeners:
+            for listener in list(self._listeners):
                 listener()
 
     async def check_tasks(self) -> None:
@@ -218,8 +215,7 @@ class RingCache:
 
     def add_listener(self, listener: Listener) -> None:
         """Call `listener` in the background thread for each new version."""
-        with self._lock:
-            self._listeners[listener] = None
+        self._listeners.append(listener)
 
     async def close(self) -> None:
         """Stop following the ring."""
