@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Callable
-from typing import Any, NoReturn
+from typing import Any
 
 import click
 
@@ -18,7 +18,8 @@ def _command(name: str, command: Command) -> click.Command:
         try:
             status = command.run(INSTALLED, **values)
         except ClusterError as problem:
-            _fail(str(problem))
+            click.echo(f"raftcoord: {problem}", err=True)
+            sys.exit(1)
         sys.stdout.flush()  # now, so that the root command handles a closed pipe or a full disk
         sys.exit(status)
 
@@ -70,11 +71,6 @@ def _type(parameter: Parameter) -> Callable[[str], Any]:
 
 def _sentence(phrase: str) -> str:
     return f"{phrase[0].upper()}{phrase[1:]}."
-
-
-def _fail(message: str) -> NoReturn:
-    click.echo(f"raftcoord: {message}", err=True)
-    sys.exit(1)
 
 
 @click.group(commands=[_command(name, command) for name, command in COMMANDS.items()])

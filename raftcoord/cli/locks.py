@@ -112,9 +112,7 @@ class _RunCommand(click.Command):
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
         """Insert `--` before the child command, then parse as usual."""
-        valued = {
-            word for each in self.params if _has_value(each) for word in (*each.opts, "--nodes")
-        }
+        valued = {word for each in self.params if _has_value(each) for word in each.opts}
         rest, names = iter(enumerate(args)), 0
         for at, word in rest:
             if word == "--":

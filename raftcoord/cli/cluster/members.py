@@ -65,7 +65,7 @@ def show_cluster(client: Client, wait: float | None, voters: int | None, as_json
     budget, too little memory or processor time, or a replaced file. Before you stop a node, use
     `cluster can-stop` instead.
     """
-    found = _read(client, voters) if wait is None else wait_until_healthy(client, wait, voters)
+    found = _read(client, voters) if wait is None else _wait_until_healthy(client, wait, voters)
     columns = {
         "member": getter("id"),
         "role": getter("role"),
@@ -93,7 +93,7 @@ def _read(client: Client, voters: int | None) -> View:
     return _combined(responses, voters or 0)
 
 
-def wait_until_healthy(client: Client, seconds: float, voters: int | None = None) -> View:
+def _wait_until_healthy(client: Client, seconds: float, voters: int | None) -> View:
     """Return the first view without a problem, or else the last one within `seconds`.
 
     Args:

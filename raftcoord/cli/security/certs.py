@@ -188,8 +188,7 @@ def _authority(folder: Path) -> Authority:
     if os.path.lexists(certificate) or os.path.lexists(key):
         return read_authority(certificate.read_bytes(), key.read_bytes(), folder)
     made = new_authority()
-    for file, data, mode in zip((certificate, key), made.files(), (0o644, 0o600), strict=True):
-        _write(file, data, mode)
+    _write_pair(folder, "ca", made.files())
     return made
 
 

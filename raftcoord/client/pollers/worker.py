@@ -65,7 +65,7 @@ class PollerWorker:
         *,
         concurrency: int,
         once: bool,
-        is_fenced: bool = True,
+        is_fenced: bool,
     ) -> None:
         self._adapter = adapter
         self._definition = definition

@@ -47,7 +47,7 @@ class RingSnapshot:
         self,
         value: Mapping[str, Any],
         members: dict[str, MemberState],
-        former: RingSnapshot | None = None,
+        former: RingSnapshot | None,
     ) -> None:
         self.version: int = value["version"]
         self.members = members
