@@ -1,6 +1,5 @@
 """`raftcoord budget`: show the use of the memory budget, and change its limits."""
 
-from collections.abc import Callable
 from typing import Any
 
 import click
@@ -11,12 +10,14 @@ from raftcoord.cli.shared.common import (
     echo_json,
     get,
     getter,
+    options,
     show,
     warn,
     with_client,
 )
 from raftcoord.client import Client
 from raftcoord.client.extensions import request
+from raftcoord.shared.inputs import format_duration
 from raftcoord.shared.kinds import LIMITS
 
 _PATH = "/v1/budget"
@@ -49,14 +50,13 @@ def show_budget(client: Client, as_json: bool) -> None:
         _print(found)
 
 
-def _limit_options(command: Callable[..., None]) -> Callable[..., None]:
-    for name, limit in reversed(LIMITS.items()):
-        command = click.option(f"--{name}", metavar="SIZE", help=limit.meaning)(command)
-    return command
+_LIMIT_OPTIONS = [
+    click.option(f"--{name}", metavar="SIZE", help=limit.meaning) for name, limit in LIMITS.items()
+]
 
 
 @budget.command("set")
-@_limit_options
+@options(*_LIMIT_OPTIONS)
 @click.option(
     "--shrink/--no-shrink",
     default=None,
@@ -125,12 +125,7 @@ def _size(size: int | None) -> str | None:
 
 
 def _time_left(seconds: float | None) -> str | None:
-    if seconds is None:
-        return None
-    for size, unit in ((86_400, "d"), (3_600, "h"), (60, "min")):
-        if seconds >= 2 * size:
-            return f"{seconds // size:.0f} {unit}"
-    return f"{seconds:.0f} s"
+    return None if seconds is None else format_duration(seconds)
 
 
 def _owner(largest: dict[str, Any] | None) -> str | None:
