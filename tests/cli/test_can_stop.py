@@ -30,6 +30,7 @@ class Members:
         return {
             "cluster": "t",
             "origin": 1,
+            "level": 9,
             "knows_level": 9,
             "node": name,
             "leader": "n1",
@@ -380,3 +381,12 @@ def test_show_reports_what_it_has_waited_for_in_vain(members: Members) -> None:
     assert members.run("show", "--wait", "0").exit_code == 69
     members["n1"] = Unauthenticated("no credential")
     assert members.run("show", "--wait", "1h").exit_code == 77
+
+
+def test_no_member_can_stop_during_an_earlier_unfinished_upgrade(members: Members) -> None:
+    """It might return with this version, which serves no lower level."""
+    members["n2"]["level"] = 2  # it is only replaying its log
+    assert members.run("can-stop", "n2").exit_code == 0
+    members["n1"]["level"] = members["n3"]["level"] = 8
+    assert members.stoppable() == []
+    assert "stayed at feature level 8" in members.run("can-stop", "n2").output

@@ -65,32 +65,31 @@ def test_one_new_node_leaves_the_old_majority_serving(nodes: OwnNodes, release: 
 
 
 @each_older_release
-def test_two_new_nodes_serve_without_the_old_leader(nodes: OwnNodes, release: Release) -> None:
+def test_two_new_nodes_leave_the_log_to_the_old_release(nodes: OwnNodes, release: Release) -> None:
     data = StoredData(nodes, release)
     data.write("early")
     old = data.leader()
     upgraded = [name for name in NAMES if name != old]
-    nodes.stop(*upgraded, how=signal.SIGTERM)
-    nodes.start(*upgraded)
-    for name in upgraded:
-        wait_for_remedy(nodes, name)
-    nodes.ready(*upgraded)
-    for name in upgraded:
-        data.acquire(at=name)
-    data.expect_whole(*upgraded)
 
-    # The old node has missed these grants, and must not grant one of their locks again.
-    data.send("POST", "/v1/locks/contested/acquire", {"owner": "a", "ttl": HOUR}, at=upgraded[0])
+    def upgrade_two() -> None:
+        nodes.stop(*upgraded, how=signal.SIGTERM)
+        for name in upgraded:
+            nodes.start(name)
+            wait_for_remedy(nodes, name)
+
+    upgrade_two()
     status, _ = ConnectOptions(credential=data.credential).request(
         "POST",
-        data.address(old),
+        data.address(upgraded[0]),
         "/v1/locks/contested/acquire",
         {"owner": "b", "ttl": HOUR},
         timeout=PATIENCE,
     )
-    assert status in (503, 504)
-    assert data.status(old)["level"] == release.level
+    assert status == 503
+    nodes.stop(*upgraded, how=signal.SIGTERM)
+    nodes.start(*upgraded, build=released_build(release))
+    nodes.ready(*NAMES)
+    data.expect_whole(*NAMES)
 
+    upgrade_two()
     follow_remedy(nodes, data)
-    (holder,) = data.send("GET", "/v1/locks/contested", at=old)["holders"]
-    assert holder["owner"] == "a"

@@ -19,6 +19,7 @@ import click
 
 from raftcoord.cli.cluster.asking import IS_NAMESAKE, Responses, View, ask_members
 from raftcoord.cli.shared.common import AS_JSON, duration, echo, echo_json, with_client
+from raftcoord.cli.shared.old_nodes import OLDEST_LEVEL, OLDEST_RELEASE
 from raftcoord.client import Client
 from raftcoord.consensus.rules.slow_disks import DEFAULT_TTL, is_slow, supported_ttl
 from raftcoord.errors import Malformed
@@ -183,6 +184,13 @@ def judge(
     named = ", ".join(sorted(set(stopping)))
     if latest["leader"] is None:
         safe, reason = False, "no member that answers knows a leader"
+    elif (level := max(view["level"] for view in responses.views.values())) < OLDEST_LEVEL:
+        # A node that returned with this version could not serve under the present leader.
+        safe = False
+        reason = (
+            f"the cluster has stayed at feature level {level}: first start, upgrade to"
+            f" {OLDEST_RELEASE} or remove the members that `raftcoord cluster show` names"
+        )
     elif stopping and (majority := majority_without(stopping)):
         safe, reason = True, f"without {named}, the majority {', '.join(majority)} remains"
     elif unknown and could_be_safe:

@@ -209,7 +209,7 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
             with Client(nodes, ca=ca) as client:
                 try:
                     command(client, **values)
-                except (KeyError, NotFound):  # an old node lacks fields and routes
+                except (KeyError, Malformed, NotFound):  # an old node lacks fields and routes
                     require_supported(get(client, "/v1/status"), functools.partial(get, client))
                     raise
         except RaftcoordError as error:

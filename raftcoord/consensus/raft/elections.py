@@ -23,6 +23,7 @@ import math
 
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.core import CANDIDATE, FOLLOWER, LEADER, Core
+from raftcoord.consensus.raft.opening import would_strand_member
 from raftcoord.consensus.rules.elections import (
     LogEnd,
     grants_pre_vote,
@@ -110,6 +111,8 @@ class Elections:
 
     def _can_lead(self) -> bool:
         core = self._core
+        if would_strand_member(core):
+            return False
         return core.may_campaign() and not core.log.abstains and not core.journal_hang
 
     def synced(self) -> None:

@@ -3,7 +3,8 @@
 - A cluster's **first command** sets its numbers apart from those of other clusters. Members that
   start with `--init` or from a backup share nothing random, so the first leader draws the number.
 - A log below `Features.lowest` is **raised** to that level, because the server works with no lower
-  one. This takes only a majority: a member that lacks the level is refused in any case.
+  one. This takes only a majority: a member that lacks the level is refused in any case. But the
+  rise is irreversible, so no node begins it while it knows that such a member is running.
 
 The first command precedes every rise, and may need a higher level than `lowest`. The log then rises
 to that level, so that a member that cannot apply the command is told to upgrade.
@@ -33,6 +34,18 @@ def open_term(core: Core) -> tuple[int, int]:
     if core.machine.level >= level:
         return 0, 0
     return _append(core, features.raising(level)), level
+
+
+def would_strand_member(core: Core) -> bool:
+    """Return whether this node, as leader, would raise the log beyond a running member's reach."""
+    features = core.settings.features
+    if features is None or core.machine.level >= features.lowest:
+        return False
+    if core.history.current.members.keys().isdisjoint(core.net.just_refused("release")):
+        return False
+    # After a restart, the log can have a rise that this node has not applied yet.
+    payloads = (command[HEADER:] for command, _, _ in core.entries if command[:1] == REGULAR)
+    return all(features.needed(payload) < features.lowest for payload in payloads)
 
 
 def first_command(core: Core) -> Entry | None:

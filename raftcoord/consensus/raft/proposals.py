@@ -202,6 +202,7 @@ class Proposals:
         core = self._core
         core.heard_time = (core.last().term, self.leader_time(), core.now())
         self.writable = False
+        self.raised = (0, 0)  # a successor may replace that entry
         self._uncommitted = Backlog()
         self.marked.clear()
         for read in self._reads.rounds.drop_all():

@@ -48,7 +48,7 @@ class Replication:
         self.digests = Digests()
         self._matched = (0, 0, "")
         self.freeing_index = 0
-        """Index of the last entry that this leader has appended although the disks were full."""
+        """Index of this leader's last entry that followers must take even with full disks."""
         self._heard_commit = 0
         self._next_echo_at = 0.0
         self._round = 0
@@ -62,7 +62,6 @@ class Replication:
         if (predecessor := core.followers.get(leader)) is not None:
             predecessor.known_index = max(predecessor.known_index, index)
         self._recount = True
-        self.freeing_index = 0
         self.deferred_appends = DeferredAppends(core)
         core.start_leading()
 

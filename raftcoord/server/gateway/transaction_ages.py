@@ -50,6 +50,7 @@ class TransactionAges:
         """Continue the snapshot's notes. Without any, let its transactions count from now."""
         self.entered = {} if notes is None else notes.entered
         self._complete_since = self._machine.clock if notes is None else notes.complete_since
+        self._limit = 2 * len(self.entered) + SLACK
 
     def longest(self, state: Selection) -> float:
         """Return the most seconds that a transaction has been in `state`, or 0 if none is."""
