@@ -15,10 +15,11 @@ from typing import TYPE_CHECKING
 from unittest.mock import patch
 
 from chaos.checkers.common.clocks import RATE_ERROR
+from chaos.simulation.cluster.allowances import expiry_delay
 from chaos.simulation.cluster.recovery import remove_limits
 from chaos.simulation.judges.base import LEASES
 from chaos.simulation.violation import Violation
-from raftcoord.consensus.rules.liveness import expiry_delay, outage_time
+from raftcoord.consensus.rules.liveness import outage_time
 from raftcoord.errors import LimitReached
 
 if TYPE_CHECKING:

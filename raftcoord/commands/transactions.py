@@ -135,18 +135,6 @@ class Guard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
         """Return the guarded session, as `Command.used_sessions` does."""
         return () if self.session is None else ((self.session, "read"),)
 
-    def words(self) -> str:
-        """Return a human-readable description."""
-        if self.lock is not None:
-            return f"lock {self.lock} with token {self.token}"
-        if (partition := self.guarded_partition()) is not None:
-            return f"partition {partition!r} of ring {self.ring} with token {self.token}"
-        if self.member is not None:
-            return f"{self.member} as the owner of {self.key} in ring {self.ring}"
-        if self.ring is not None:
-            return f"version {self.version} of ring {self.ring}"
-        return f"session {self.session}"
-
 
 _PARTITION: Final[msgspec.json.Decoder[int | str]] = msgspec.json.Decoder(Number | str)
 _GUARDED = frozenset(

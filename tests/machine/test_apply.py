@@ -295,7 +295,7 @@ def test_a_gateway_with_too_many_bytes_of_answers_is_refused(
 
 def timers_in_memory(machine: Machine) -> int:
     """Return the number of deadlines, including cancelled ones, which no snapshot shows."""
-    return machine._deadlines.heap_size()
+    return len(machine._deadlines.heap) + len(machine._deadlines._former)
 
 
 def test_names_that_were_used_leave_nothing() -> None:

@@ -85,12 +85,22 @@ def commit(world: World) -> float:
     return liveness.commit_time(sync=world.sync[1], round_trip=_round_trip(world))
 
 
+def expiry_delay(*, sync: float, round_trip: float = 0.0) -> float:
+    """Return by how much a dead holder's lease outlasts its ttl, if no leader fails.
+
+    The syncs must be steady. The leader's clock then stops during two commits at most, when they
+    first become slow (see `rules.clock`). The entry that expires the lease waits for the previous
+    one that advanced the clock, and then commits itself.
+    """
+    return 4 * liveness.commit_time(sync=sync, round_trip=round_trip)
+
+
 def late_expiry(world: World) -> float:
     """Return the time by which a deadline fires late in a healthy cluster.
 
     Manual: operate/failures.md: "a dead holder's lease ends within its `ttl` plus 12 S + 12 R"
     """
-    return liveness.expiry_delay(sync=world.sync[1], round_trip=_round_trip(world))
+    return expiry_delay(sync=world.sync[1], round_trip=_round_trip(world))
 
 
 def level_wait(world: World) -> float:

@@ -69,14 +69,14 @@ class _Changes:
         known = node.core.history.current
         voters = self._ctx.rng.sample(sorted(known.voters), len(known.voters))
         changes: list[Callable[[], None]] = [
-            *(partial(node.promote, name, _ignore) for name in voters[:1]),
+            *(partial(_promote, node, name) for name in voters[:1]),
             *(
                 partial(node.remove, name, _ignore)
                 for name in self._leaving
                 if can_run(self._ctx.world, known.without(name).voters)
             ),
             partial(node.remove, "nobody", _ignore),
-            partial(node.add_learner, "nobody", Member("nowhere", "nowhere"), _ignore),
+            partial(_add_invalid_learner, node),
         ]
         if len(voters) > 2:
             two_less = known.without(voters[0]).without(voters[1])
@@ -84,6 +84,18 @@ class _Changes:
         self._ctx.rng.shuffle(changes)
         for change in changes:
             change()
+
+
+def _promote(node: Node, name: str) -> None:
+    current = node.core.history.current
+    if name in current.members:
+        node.raft.change_configuration(current.promoted(name), _ignore)
+
+
+def _add_invalid_learner(node: Node) -> None:
+    learner = Member("nowhere", "nowhere", voter=False)
+    new = node.core.history.current.with_member("nobody", learner)
+    node.raft.change_configuration(new, _ignore)
 
 
 def _ignore(outcome: Outcome) -> None:

@@ -32,16 +32,6 @@ def outage_time(*, election_timeout: float, sync: float, round_trip: float = 0.0
     return election + commit_time(sync=sync, round_trip=round_trip)
 
 
-def expiry_delay(*, sync: float, round_trip: float = 0.0) -> float:
-    """Return by how much a dead holder's lease outlasts its ttl, if no leader fails.
-
-    The syncs must be steady. The leader's clock then stops during two commits at most, when they
-    first become slow (see `clock`). The entry that expires the lease waits for the previous one
-    that advanced the clock, and then commits itself.
-    """
-    return 4 * commit_time(sync=sync, round_trip=round_trip)
-
-
 def smallest_steady_ttl(*, sync: float, round_trip: float = 0.0) -> float:
     """Return the smallest ttl that a holder keeps as long as no leader fails.
 

@@ -100,7 +100,6 @@ class PeerTransport(Transport):
         super().__init__(None, peer_node(node), [])
         if not secret:
             raise ValueError("the cluster's secret is empty")
-        self.on_unknown_peer: Callable[[str, int], None] | None = None
         self.counters = dict.fromkeys(_COUNTED, 0)
         self.lowest_level = lowest_level
         self._environment = environment
@@ -343,8 +342,6 @@ class PeerTransport(Transport):
             self._onNodeDisconnected(old.node)
             if not connection.is_linked:
                 return
-        if peer is None and self.on_unknown_peer is not None:
-            self.on_unknown_peer(connection.id, connection.incarnation)
         self._onNodeConnected(connection.node)
         self._on_wake()
 

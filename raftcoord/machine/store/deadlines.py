@@ -154,7 +154,3 @@ class Deadlines:
     def rebuild_soon(self) -> None:
         """Rebuild the heap after the commit, because `first` was called before a rollback."""
         self._incomplete = True
-
-    def heap_size(self) -> int:
-        """Return the number of heap entries, including stale ones."""
-        return len(self.heap) + len(self._former)

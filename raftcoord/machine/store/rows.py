@@ -59,12 +59,6 @@ class Rows(Generic[K, R]):
                 return
             yield name
 
-    def load(self, rows: dict[K, R]) -> None:
-        """Replace all rows, keeping their order."""
-        self.rows = rows
-        if self.order is not None:
-            self.order = SortedKeys(rows)
-
     def load_incrementally(self, rows: dict[K, R]) -> Iterator[None]:
         """Fill an empty table, in steps."""
         self.rows = rows

@@ -29,10 +29,9 @@ class SortedKeys(Generic[K]):
 
     __slots__ = ("_buffered", "_chunks", "_lasts")
 
-    def __init__(self, keys: Iterable[K] = ()) -> None:
-        ordered: list[Any] = sorted(keys)
-        self._chunks = [ordered[at : at + CHUNK] for at in range(0, len(ordered), CHUNK)]
-        self._lasts: list[Any] = [chunk[-1] for chunk in self._chunks]
+    def __init__(self) -> None:
+        self._chunks: list[list[Any]] = []
+        self._lasts: list[Any] = []
         self._buffered: dict[Any, bool] = {}
 
     def fill(self, keys: Iterable[K]) -> Iterator[None]:

@@ -12,13 +12,13 @@ import pytest
 from chaos.history import SECOND
 from chaos.simulation.clients.library import VirtualClient
 from chaos.simulation.cluster import members
+from chaos.simulation.cluster.allowances import expiry_delay
 from chaos.simulation.cluster.holder import Holder
 from chaos.simulation.lasting_faults import HANG_SECONDS, slow_disks, slow_links
 from raftcoord.client.transport.dialer import Dialer
 from raftcoord.consensus.node import PERIOD
 from raftcoord.consensus.rules.liveness import (
     commit_time,
-    expiry_delay,
     outage_time,
     smallest_steady_ttl,
     smallest_ttl,

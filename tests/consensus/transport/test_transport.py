@@ -127,15 +127,15 @@ async def test_the_other_side_is_known_by_incarnation_and_boot(world: World):
 async def test_a_joining_node_may_dial_any_member(world: World):
     """The joining node n9 connects although it is unknown and has the higher id."""
     first, joiner = await world.peer("n1"), await world.peer("n9", incarnation=4)
-    unknown: list[tuple[str, int]] = []
-    first.net.on_unknown_peer = lambda name, incarnation: unknown.append((name, incarnation))
     joiner.add_peers(first)
     await world.until(lambda: "n1" in joiner.net.connected)
     joiner.send("n1", {"type": "join"})
     await world.until(lambda: first.received("n9") == [{"type": "join"}])
     first.send("n9", {"type": "welcome"})
     await world.until(lambda: joiner.received("n1") == [{"type": "welcome"}])
-    assert unknown == [("n9", 4)]
+    link = first.net.connection("n9")
+    assert link is not None
+    assert link.incarnation == 4
 
 
 @on_each_loop

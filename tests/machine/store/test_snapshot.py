@@ -64,7 +64,7 @@ def test_invalid_grant_record_is_detected() -> None:
 
 def test_big_states_are_many_chunks() -> None:
     machine = Machine()
-    machine.dedup.replies.load({("n", number): bytes(1_000) for number in range(300)})
+    machine.dedup.replies.rows = {("n", number): bytes(1_000) for number in range(300)}
     chunks = list(machine.pack())
     assert len(chunks) > 4
     assert all(len(chunk) <= 64 * 1024 for chunk in chunks)
@@ -139,7 +139,7 @@ def test_foreign_data_is_rejected() -> None:
 
 def test_a_snapshot_that_contradicts_itself_is_damaged() -> None:
     machine = next(made for made in map(machine_of, range(99)) if made.rings.members.rows)
-    machine.rings.table.load({})
+    machine.rings.table.rows = {}
     with pytest.raises(DataDamaged):
         Machine().restore(machine.pack())
 

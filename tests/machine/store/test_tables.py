@@ -36,7 +36,7 @@ def test_a_scan_decodes_few_large_records_at_once(size: int) -> None:
     store = Store()
     table = PackedTable(store, "blobs", int, Blob, survives_restore=True)
     count = 300 if size < SCANNED_BYTES else 3
-    table.load(dict.fromkeys(range(count), msgspec.msgpack.encode(Blob(bytes(size)))))
+    table.rows = dict.fromkeys(range(count), msgspec.msgpack.encode(Blob(bytes(size))))
     batches = list(table.scan())
     assert [key for keys, _ in batches for key in keys] == list(range(count))
     for keys, records in batches:
@@ -62,7 +62,6 @@ def test_sorted_keys_are_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch
             assert keys.rank(key) == sum(item < key for item in reference)
             assert list(map(keys.at_rank, range(len(reference)))) == sorted(reference)
             assert 0 not in chunk_sizes(keys)
-    assert list(SortedKeys(reference).after(None)) == sorted(reference)
 
 
 @pytest.mark.parametrize("count", [0, 1, 7, 8, 9, 500])
@@ -124,7 +123,7 @@ def test_deadlines_that_move_for_ever_do_not_pile_up() -> None:
         deadlines.arm(("session", turn % 7), turn if turn % 2 else 10**9 - turn)
         store.commit()
         deadlines.compact()
-        sizes.append(deadlines.heap_size())
+        sizes.append(len(deadlines.heap) + len(deadlines._former))
     assert max(sizes) < 3_000
     assert len(deadlines.armed) == 10
     expected = sorted((at, number) for at, number, _ in deadlines.armed.values())

@@ -221,7 +221,7 @@ class TransactionModel(Model):
             return "it timed out, or its session ended"
         for guard in known.begin.guards:
             if self.holds(entry, guard) is False:
-                return f"the guard on {guard.words()} did not hold"
+                return f"the guard on {guard.api_fields()} did not hold"
         command, is_auto = entry.command, known.begin.decide == "auto"
         is_requested = False
         if isinstance(command, CommitTransaction):
