@@ -74,7 +74,7 @@ class CoreSettings:
     founding_number: Callable[[Any, bytes], int | None] | None = None
     may_free_space: Callable[[bytes], bool] = lambda _: False
     slow: float = 0.0
-    name: Callable[[bytes], str] | None = None
+    name: Callable[[bytes], str] = lambda _: ""
     carried: Callable[[str, float, float, int], None] | None = None
 
     @property

@@ -124,8 +124,7 @@ class Probe:
 
         def probed_leader() -> None:
             self._report_role()
-            if on_leader is not None:
-                on_leader()
+            on_leader()
 
         def probed_turn() -> None:
             turn()

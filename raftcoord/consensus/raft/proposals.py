@@ -481,7 +481,7 @@ class Proposals:
         """Return the name of a request for log lines, preferring the proposer's mark."""
         if mark is not None:
             return mark.text.partition(" ")[0]
-        return self._core.settings.name(payload) if self._core.settings.name is not None else ""
+        return self._core.settings.name(payload)
 
     def _noop_applied(self, term: int) -> None:
         core = self._core

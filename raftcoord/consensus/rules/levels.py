@@ -8,7 +8,7 @@ A build mixes only with the previous release, whose level is `Features.lowest`. 
 peer in the handshake, and does not order it to stop: that peer may be part of a serving majority.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from raftcoord.errors import NodeTooOld
@@ -39,8 +39,3 @@ class Features:
         """Raise NodeTooOld if this build does not support `level`."""
         if level > self.known:
             raise NodeTooOld.at(what, level, self.known)
-
-
-def common_level(known: Iterable[int | None]) -> int:
-    """Return the highest level that all members support, or 0 if any level is unknown (None)."""
-    return min((level or 0 for level in known), default=0)

@@ -6,7 +6,6 @@ from chaos.simulation.cluster.builds import ADVANCED, NEW, OLD, ORDINARY
 from raftcoord.commands import Envelope, KeepAlive, SessionOpened, encode, level_of
 from raftcoord.consensus import messages as msg
 from raftcoord.consensus.raft.pending import Outcome
-from raftcoord.consensus.rules.levels import common_level
 from raftcoord.errors import NodeTooOld, UpgradeUnfinished
 from raftcoord.machine import Machine
 from raftcoord.server.operations.leader.duties import features
@@ -26,12 +25,6 @@ def mixed(names: str = "ABC") -> World:
 
 def levels_of(world: World) -> dict[str, int]:
     return {name: member.machine.level for name, member in world.members.items()}
-
-
-def test_common_level() -> None:
-    assert common_level([3, 2, 4]) == 2
-    assert common_level([3, None, 4]) == 0
-    assert common_level([]) == 0
 
 
 @pytest.mark.parametrize("last", "ABC")
