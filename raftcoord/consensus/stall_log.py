@@ -13,23 +13,25 @@ MAX_NAMED_REQUESTS: Final = 5
 """Maximum requests named in one line."""
 
 
+WARN_AFTER: Final = 5.0
+"""Seconds without a leader until the first warning."""
 REPEAT_INTERVAL: Final = 60.0
 """Seconds between warnings about a missing leader."""
 
 
 class LeaderlessLog:
-    """Warning that the node has had no leader for `warn_after` seconds, repeated every minute."""
+    """Warning that the node has had no leader for `WARN_AFTER` seconds, repeated every minute."""
 
-    def __init__(self, warn_after: float = 5.0) -> None:
-        self._warn_after = self._due = warn_after
+    def __init__(self) -> None:
+        self._due = WARN_AFTER
 
     def check(self, raft: Raft) -> None:
         """Log the warning if it is due, and survey the voters for the cause."""
         core, lasted = raft.core, raft.elections.leaderless()
         if lasted > core.settings.election_min:
             raft.surveys.send(core.voters - {core.me})
-        if lasted < self._warn_after:
-            self._due = self._warn_after
+        if lasted < WARN_AFTER:
+            self._due = WARN_AFTER
         elif lasted >= self._due:
             self._due = lasted + REPEAT_INTERVAL
             _log.warning("%s has found no leader for %.0f s; %s", core.me, lasted, _cause(raft))

@@ -20,7 +20,6 @@ from raftcoord.consensus.raft.core import (
     stamp,
     time_of,
 )
-from raftcoord.consensus.raft.elections import Elections
 from raftcoord.consensus.raft.pending import (
     NO_DISK,
     NO_LEADER,
@@ -64,11 +63,8 @@ APPEND_SLICE = 4096
 class Proposals:
     """Pending proposals, the leader's clock, and the application of committed entries."""
 
-    def __init__(
-        self, core: Core, elections: Elections, replication: Replication, reads: Reads
-    ) -> None:
+    def __init__(self, core: Core, replication: Replication, reads: Reads) -> None:
         self._core = core
-        self._elections = elections
         self._replication = replication
         self._reads = reads
         self.queue = ProposalQueue()

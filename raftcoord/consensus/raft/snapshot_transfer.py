@@ -166,7 +166,6 @@ class SnapshotReceiver:
 
         def work() -> SnapshotMarker | None:
             if offset == 0:
-                self._snapshots.abandon()
                 self._snapshots.begin(marker)
             self._snapshots.put(offset, data)
             return self._snapshots.finish() if last else None

@@ -17,7 +17,8 @@ from zlib import crc32
 import msgspec
 
 from raftcoord.consensus.environment import File
-from raftcoord.errors import ConfigInvalid, DataDamaged, DataMissing, UnknownFormat
+from raftcoord.consensus.storage.recovery import damaged
+from raftcoord.errors import ConfigInvalid, DataMissing, UnknownFormat
 
 FORMAT: Final = 1
 
@@ -51,11 +52,6 @@ class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True):
     term: int
     configuration: bytes
     clock: int
-
-
-def damaged(file: str, offset: int, problem: str) -> DataDamaged:
-    """Return a DataDamaged error that names file and offset."""
-    return DataDamaged(f"{file} at byte {offset}: {problem}", file=file, offset=offset)
 
 
 def _piece_crc(offset: int, data: bytes) -> int:

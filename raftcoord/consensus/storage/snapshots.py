@@ -14,13 +14,8 @@ from typing import Final
 from raftcoord.consensus.environment import Environment, File
 from raftcoord.consensus.storage.folders import make_folder
 from raftcoord.consensus.storage.records import SnapshotMarker
-from raftcoord.consensus.storage.snapshot_file import (
-    SYNC_EVERY,
-    Reader,
-    SnapshotMeta,
-    damaged,
-    write_all,
-)
+from raftcoord.consensus.storage.recovery import damaged
+from raftcoord.consensus.storage.snapshot_file import SYNC_EVERY, Reader, SnapshotMeta, write_all
 from raftcoord.errors import ConfigInvalid, DataDamaged, UnknownFormat
 
 __all__ = ["SnapshotMeta", "Snapshots"]

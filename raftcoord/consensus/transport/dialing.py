@@ -50,7 +50,6 @@ class Dialing:
         timeout: float,
     ) -> None:
         self.addresses = tuple(addresses)
-        self.calls = 0
         self.problem = ""
         self.attempt: PeerConnection | None = None
         self._connect = connect
@@ -124,7 +123,6 @@ class Dialing:
         self._task = loop.create_task(self._dial(loop), name=f"call {self.address}")
 
     async def _dial(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.calls += 1
         connection = self.attempt = self._connect()
         address = self.address
         reason = "the peer closed the handshake; see its log"

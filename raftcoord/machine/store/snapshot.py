@@ -76,18 +76,17 @@ def pack(
     notes: Mapping[str, Iterable[tuple[Any, Any]]],
 ) -> Iterator[bytes]:
     """Yield the state, and the rows of each section of `notes`, in chunks of at most 64 KiB."""
-    buffer = bytearray()
-    bodies = _bodies(
+    head = Head(
+        magic=MAGIC,
+        format=FORMAT,
         clock=clock,
         applied=applied,
         digest=digest,
         counters=counters,
-        tables=tables,
-        armed=armed,
-        feed=feed,
-        notes=notes,
+        forgotten=feed.forgotten,
     )
-    for body in bodies:
+    buffer = bytearray()
+    for body in _bodies(head, tables, armed, feed, notes):
         buffer += _frame(body)
         while len(buffer) >= CHUNK:
             yield bytes(buffer[:CHUNK])
@@ -121,24 +120,12 @@ def without(names: Container[str], chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _bodies(
-    clock: int,
-    applied: int,
-    digest: int,
-    counters: dict[str, int],
+    head: Head,
     tables: Sequence[Table[Any, Any]],
     armed: dict[Key, Entry],
     feed: Feed,
     notes: Mapping[str, Iterable[tuple[Any, Any]]],
 ) -> Iterator[bytes]:
-    head = Head(
-        magic=MAGIC,
-        format=FORMAT,
-        clock=clock,
-        applied=applied,
-        digest=digest,
-        counters=counters,
-        forgotten=feed.forgotten,
-    )
     yield _encode(head)
     count = 0
     for table in tables:
