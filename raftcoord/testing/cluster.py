@@ -54,12 +54,13 @@ class MemoryCluster:
     """
 
     _level = LEVELS.highest
+    _server_class = InMemoryServer
 
     def __init__(self, *, first_token: int = 1) -> None:
         require_usable()
         _check_first_token(first_token)
         exported = unquoted(os.environ.get(cluster_name.VARIABLE, ""))
-        self._server = InMemoryServer(RealTimeGateway, stands_in_for=exported)
+        self._server = self._server_class(RealTimeGateway, stands_in_for=exported)
         if required := os.environ.get(cluster_name.TEST_RUN):
             self._server.node.cluster = required
         # Without a log entry, so that revisions and tokens count only the test's own requests.
@@ -75,7 +76,7 @@ class MemoryCluster:
         self._thread.start()
         if not self._ready.wait(TIMEOUT):
             raise TimeoutError(f"the cluster's thread did not start its server in {TIMEOUT:g} s")
-        self.address = f"127.0.0.1:{self._server.port}"
+        self.address = self._server.node.address = f"127.0.0.1:{self._server.port}"
 
     def _run(self) -> None:
         # The server needs bytes. Before Python 3.12, the default loop of Windows gives a bytearray.

@@ -23,47 +23,32 @@ Fault = Literal[
 
 
 class LocalNode:
-    """The node interface that the gateway uses, with controls for tests.
+    """The node interface that the gateway uses, for a cluster of one member.
 
     Attributes:
         faults: one fault for each of the next proposals.
         time: cluster time in milliseconds.
         cluster: name of the cluster.
+        address: `host:port` of the HTTP server; the port is 0 until one is bound.
         applied: current revision.
     """
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
         self.cluster = "test"
+        self.address = "127.0.0.1:0"
         self.applied = 0
         self.term = 1
         self.time = 1_000
         self.has_leader = True
         self.faults: deque[Fault] = deque()
-        self.proposed = 0
-        self.entries: list[bytes] = []
-        self.barriers = 0
-        self.held: list[Callable[[], None]] | None = None
         self.on_applied: Callable[[int, Applied], None] = lambda revision, applied: None
         self.on_advance: Callable[[float], None] = lambda seconds: None
-        self._before_turn: list[Callable[[], None]] = []
-
-    @property
-    def before_turn(self) -> Callable[[], None]:
-        """Callback for the start of each turn. Assignments add up, so gateways can share a node."""
-        return self._begin_turn
-
-    @before_turn.setter
-    def before_turn(self, callback: Callable[[], None]) -> None:
-        self._before_turn.append(callback)
-
-    def _begin_turn(self) -> None:
-        for callback in self._before_turn:
-            callback()
+        self.before_turn: Callable[[], None] = lambda: None
 
     def wake(self) -> None:
         """Schedule a turn before the event loop sleeps again."""
-        asyncio.get_running_loop().call_soon(self._begin_turn)
+        asyncio.get_running_loop().call_soon(self.before_turn)
 
     @property
     def leads(self) -> bool:
@@ -93,12 +78,7 @@ class LocalNode:
         priority: bool = False,
         mark: str = "",
     ) -> None:
-        self.proposed += 1
-        loop = asyncio.get_running_loop()
-        if self.held is not None:
-            self.held.append(lambda: self._process(payload, done))
-        else:
-            loop.call_soon(self._process, payload, done)
+        asyncio.get_running_loop().call_soon(self._process, payload, done)
 
     def _process(self, payload: bytes, done: Done) -> None:
         fault = self.faults.popleft() if self.faults else None
@@ -118,22 +98,11 @@ class LocalNode:
 
     def append(self, payload: bytes, done: Done = lambda outcome: None) -> None:
         """Apply an entry as if it had been committed."""
-        self.entries.append(payload)
         index = self.machine.applied + 1
         applied = self.machine.apply(index, self.term, self.time, payload)
         self.applied = self.machine.revision
         done(Outcome("applied", index, applied.reply, revision=self.applied))
         self.on_applied(self.applied, applied)
-
-    def hold(self) -> None:
-        """Queue new proposals instead of applying them."""
-        self.held = []
-
-    def resume(self) -> None:
-        """Process the proposals queued since `hold`, and stop queueing."""
-        held, self.held = self.held or [], None
-        for process in held:
-            process()
 
     def advance(self, milliseconds: int) -> None:
         """Move cluster time forward and fire the expired timers."""
@@ -145,7 +114,6 @@ class LocalNode:
             due = self.machine.next_deadline()
 
     def read_barrier(self, done: Callable[[int | None], None]) -> None:
-        self.barriers += 1
         loop = asyncio.get_running_loop()
         loop.call_soon(lambda: done(self.applied if self.has_leader else None))
 
@@ -156,7 +124,7 @@ class LocalNode:
             cluster=self.cluster,
             role="leader" if self.has_leader else "follower",
             leader="n1" if self.has_leader else None,
-            leader_http="127.0.0.1:8080" if self.has_leader else None,
+            leader_http=self.address if self.has_leader else None,
             term=self.term,
             revision=self.applied,
             commit=self.applied,
@@ -166,11 +134,7 @@ class LocalNode:
             time=self.time,
             level=self.machine.level,
             known=known,
-            peers={
-                "n2": PeerStatus(
-                    True, True, "127.0.0.1:18081", "127.0.0.1:8081", self.applied, 0, level=known
-                )
-            },
+            peers={},
             counters={"elections": 1},
-            own=PeerStatus(True, True, "127.0.0.1:18080", "127.0.0.1:8080", lag=0, level=known),
+            own=PeerStatus(True, True, "127.0.0.1:0", self.address, lag=0, level=known),
         )

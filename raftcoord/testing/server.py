@@ -30,6 +30,8 @@ class InMemoryServer:
         notifier: the sender of callbacks, after `enable_callbacks`.
     """
 
+    _node_class = LocalNode
+
     def __init__(
         self,
         gateway_class: type[Gateway] = Gateway,
@@ -39,7 +41,7 @@ class InMemoryServer:
         **gateway: Any,
     ) -> None:
         self.machine = Machine()
-        self.node = LocalNode(self.machine)
+        self.node = self._node_class(self.machine)
         self.gateway = gateway_class(self.machine, **gateway)
         self.node.on_applied = self._applied
         stand_in = StandIn(stands_in_for=stands_in_for) if stands_in_for else StandIn()

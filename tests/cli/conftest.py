@@ -13,7 +13,7 @@ from tests.client.harness import InspectedCluster
 
 @pytest.fixture(autouse=True)
 def _imaginary_peer_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep `raftcoord cluster` from the peer that a `MemoryCluster` lists, but does not run."""
+    """Keep `raftcoord cluster` from the peer that a `ControlledNode` lists, but does not run."""
     read_node = asking.read_node
 
     def read(url: str, path: str, **options: Any) -> Any:

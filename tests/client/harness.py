@@ -19,6 +19,7 @@ from cluster.harness.waiting import wait_for
 from raftcoord.client import AsyncClient, Change, Client
 from raftcoord.testing import MemoryCluster
 from raftcoord.testing.server import InMemoryServer
+from tests.server.controlled import ControlledServer
 
 WAIT_TIMEOUT = 60.0
 """Seconds that a test waits for an expected event."""
@@ -27,6 +28,8 @@ T = TypeVar("T")
 
 class InspectedCluster(MemoryCluster):
     """A `MemoryCluster` with helpers that inspect the server's state."""
+
+    _server_class = ControlledServer
 
     def until(self, condition: Callable[[InMemoryServer], bool]) -> None:
         """Wait until the condition is true in the server's thread."""

@@ -14,8 +14,8 @@ from chaos.simulation.runtime.network import ADDRESS
 from raftcoord.client import AsyncClient
 from raftcoord.commands import LEVELS
 from raftcoord.machine.levels import raise_level
-from raftcoord.testing.server import InMemoryServer
 from raftcoord.testing.waits import RealTimeGateway
+from tests.server.controlled import ControlledServer
 
 
 class VirtualWorld:
@@ -23,7 +23,7 @@ class VirtualWorld:
 
     def __init__(self, loop: VirtualLoop, nodes: int, options: dict[str, Any]) -> None:
         self.loop = loop
-        self.servers = [InMemoryServer(RealTimeGateway) for _ in range(nodes)]
+        self.servers = [ControlledServer(RealTimeGateway) for _ in range(nodes)]
         for port, server in enumerate(self.servers, 1):
             server.port = port
             with loop.host(f"n{port}"):
@@ -31,7 +31,7 @@ class VirtualWorld:
         self.server = self.servers[0]
         self.client = VirtualClient([one.port for one in self.servers], **options)
 
-    async def _serve(self, server: InMemoryServer) -> None:
+    async def _serve(self, server: ControlledServer) -> None:
         raise_level(server.machine._store, LEVELS.highest)
         server.machine._store.commit()
         await self.loop.create_server(server.open(), ADDRESS, server.port)

@@ -15,8 +15,8 @@ from raftcoord.server.connections.listener import bind
 from raftcoord.server.connections.server import HttpServer
 from raftcoord.server.operations.leader.duties import features
 from raftcoord.server.saga_callbacks.urls import AllowList
-from raftcoord.testing.server import InMemoryServer
 from tests.server import contract
+from tests.server.controlled import ControlledServer
 
 TIMEOUT = 60.0
 """Seconds that a test waits for an expected event."""
@@ -87,7 +87,7 @@ def start_at(machine: Machine, level: int) -> None:
     machine._store.commit()
 
 
-class Harness(InMemoryServer):
+class Harness(ControlledServer):
     """An in-memory server with methods that send requests to it.
 
     Args:

@@ -21,6 +21,7 @@ from raftcoord.server.handling.auth import Auth
 from raftcoord.simple import DistributedLock
 from raftcoord.simple.server import Server
 from raftcoord.testing import MemoryCluster
+from tests.client.harness import InspectedCluster
 from tests.client.proxy import FaultyProxy
 from tests.client.transport.helpers import begin
 
@@ -74,7 +75,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
         else:
             await sleep(server, seconds)
 
-    with MemoryCluster() as cluster, FaultyProxy(cluster.address) as proxy:
+    with InspectedCluster() as cluster, FaultyProxy(cluster.address) as proxy:
         made = World(cluster, proxy)
         monkeypatch.setattr(Server, "now", lambda _: made.skipped)
         monkeypatch.setattr(Server, "sleep", skip)

@@ -14,6 +14,7 @@ from raftcoord.errors import Malformed, NoLeader, NotHolder, NotReady, OutcomeUn
 from raftcoord.simple import DistributedLock, DistributedTransaction
 from raftcoord.simple.server import Server
 from raftcoord.testing import MemoryCluster
+from tests.client.harness import InspectedCluster
 from tests.simple.stub import StubServer
 
 
@@ -48,7 +49,7 @@ def test_a_block_holds_the_lock() -> None:
 
 
 def test_two_objects_are_two_holders() -> None:
-    with MemoryCluster() as cluster:
+    with InspectedCluster() as cluster:
         one, two = lock(cluster), lock(cluster)
         one.acquire()
         with pytest.raises(NotHolder):

@@ -145,3 +145,11 @@ def test_calls_give_up_on_a_blocked_server_thread(monkeypatch: pytest.MonkeyPatc
     with pytest.raises(TimeoutError, match="did not start"):
         MemoryCluster()
     may_go_on.set()
+
+
+def test_cluster_lists_only_its_own_address() -> None:
+    with MemoryCluster() as cluster, cluster.client() as client:
+        status = client._core.request("GET", "/v1/status").value
+        own = cluster.do(lambda server: server.node.status().own)
+        assert status["peers"] == {}
+        assert status["leader_http"] == own.http == cluster.address

@@ -46,4 +46,4 @@ def other_cluster(name: str) -> Iterator[MemoryCluster]:
     with cluster:
         cluster.do(lambda server: setattr(server.node, "cluster", name))
         yield cluster
-        assert cluster.do(lambda server: server.node.proposed) == 0
+        assert cluster.do(lambda server: server.machine.applied) == 0

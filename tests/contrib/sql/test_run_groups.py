@@ -38,7 +38,7 @@ def intercept(monkeypatch):
 
 
 def log_entries(cluster):
-    return cluster.do(lambda server: len(server.node.entries))
+    return cluster.do(lambda server: server.machine.applied)
 
 
 @pytest.mark.parametrize("has_orders", [False, True])

@@ -124,14 +124,16 @@ from raftcoord.testing import MemoryCluster
 cluster = MemoryCluster()
 coordinator = coordination.get_coordinator(f"raftcoord://{cluster.address}?request_timeout=2", b"w")
 coordinator.start()
-cluster.do(lambda server: server.node.hold())
+node, held = cluster.do(lambda server: server.node), []
+node._process = lambda *proposal: held.append(proposal)
 sent, queued = coordinator.create_group(b"g"), coordinator.create_group(b"h")
 for call in (lambda: coordinator.get_lock(b"a").acquire(blocking=False), sent.get, queued.get):
     try:
         call()
     except ToozError as error:
         print(error)
-cluster.do(lambda server: server.node.resume())
+del node._process
+cluster.do(lambda _: [node._process(*proposal) for proposal in held])
 coordinator.heartbeat()
 coordinator.stop()
 """

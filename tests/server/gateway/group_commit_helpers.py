@@ -7,7 +7,7 @@ from typing import Any
 
 from chaos.simulation.runtime.loop import VirtualLoop
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.testing.node import LocalNode
+from tests.server.controlled import ControlledNode
 from tests.server.gateway.helpers import opened
 
 COMMIT = 0.001
@@ -25,7 +25,7 @@ def in_virtual_time(test: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[
     return run
 
 
-def committing_in(seconds: float) -> tuple[Gateway, LocalNode]:
+def committing_in(seconds: float) -> tuple[Gateway, ControlledNode]:
     gateway, node = opened()
     node._process = partial(asyncio.get_running_loop().call_later, seconds, node._process)
     return gateway, node

@@ -11,7 +11,7 @@ from raftcoord.errors import OutcomeUnknown
 from raftcoord.machine.machine import Machine
 from raftcoord.server.gateway.outcomes import CommandOutcome
 from raftcoord.server.gateway.pending_commands import PendingCommands
-from raftcoord.testing.node import LocalNode
+from tests.server.controlled import ControlledNode
 from tests.server.harness import in_loop, until
 from tests.server.saga_callbacks.leader import in_skipped_time
 
@@ -20,7 +20,7 @@ COMMAND = OpenSession(2_000)
 
 def silent() -> PendingCommands:
     """Return pending commands on a node that never reports an outcome."""
-    node = LocalNode(Machine())
+    node = ControlledNode(Machine())
     node.hold()
     return PendingCommands(node, "n1", 1, 10_000, Machine())
 

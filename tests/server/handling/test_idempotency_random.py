@@ -17,7 +17,8 @@ from raftcoord.server.gateway import waiters
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.gateway.outcomes import CommandResult
 from raftcoord.server.gateway.waiters import Acquire
-from raftcoord.testing.node import Fault, LocalNode
+from raftcoord.testing.node import Fault
+from tests.server.controlled import ControlledNode
 from tests.server.harness import LEVEL, start_at, until
 
 FAULTS: tuple[Fault, ...] = ("lost", "answer-lost", "answer-lost", "no-leader", "silent")
@@ -32,7 +33,7 @@ class Cluster:
         self.random = random
         self.machine = Machine()
         start_at(self.machine, LEVEL)
-        self.node = LocalNode(self.machine)
+        self.node = ControlledNode(self.machine)
         self.node.on_applied = self._applied
         self.gateways = [Gateway(self.machine) for _ in range(3)]
         for number, gateway in enumerate(self.gateways, 1):

@@ -21,7 +21,7 @@ from raftcoord.server.operations.health.processor import ProcessorMonitor, Usage
 from raftcoord.server.operations.health.shares import FullShare
 from raftcoord.server.operations.health_problems import TEMPLATES, HealthProblem
 from raftcoord.server.operations.leader.disk_monitor import DiskMonitor
-from raftcoord.testing.node import LocalNode
+from tests.server.controlled import ControlledNode
 from tests.server.handling.closed_helpers import every_access_warning
 from tests.server.handling.credential_lifetimes_helpers import every_credential_problem
 from tests.server.harness import in_loop, served
@@ -140,7 +140,7 @@ async def every_process_problem() -> list[HealthProblem]:
 
 def every_problem() -> list[HealthProblem]:
     """Return at least one problem of each kind about the nodes."""
-    well = LocalNode(Machine()).status()
+    well = ControlledNode(Machine()).status()
     peers = {
         "n2": PeerStatus(False, True, "a:1", "a:2", lag=5_000, full=True, level=well.known - 1),
         "n3": PeerStatus(True, True, "a:3", "a:4", answers=False),

@@ -21,8 +21,8 @@ from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.saga_callbacks.notifier import DecisionNotifier
 from raftcoord.server.saga_callbacks.sender import HttpRequest, HttpResponse, NotDelivered
 from raftcoord.server.saga_callbacks.urls import AllowList
-from raftcoord.testing.node import LocalNode
 from tests.machine.helpers import check_indexes
+from tests.server.controlled import ControlledNode
 from tests.server.harness import start_at
 
 SECRET = b"known to the receivers"
@@ -58,7 +58,7 @@ def in_skipped_time(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
     return run
 
 
-class LeaderNode(LocalNode):
+class LeaderNode(ControlledNode):
     """Node with test-controlled leadership that uses the loop's time as cluster time."""
 
     leads = True
