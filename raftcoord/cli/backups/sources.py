@@ -11,7 +11,8 @@ from msgspec import DecodeError
 
 from raftcoord.consensus.environment import File
 from raftcoord.consensus.rules.membership import decode_configuration
-from raftcoord.consensus.storage.snapshot_file import Reader, damaged
+from raftcoord.consensus.storage.recovery import damaged
+from raftcoord.consensus.storage.snapshot_file import Reader
 from raftcoord.errors import RaftcoordError
 from raftcoord.machine.lineage import Lineage
 from raftcoord.machine.store.snapshot import CHUNK
