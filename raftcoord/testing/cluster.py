@@ -53,7 +53,6 @@ class MemoryCluster:
         address: `host:port` of the HTTP server.
     """
 
-    _level = LEVELS.highest
     _server_class = InMemoryServer
 
     def __init__(self, *, first_token: int = 1) -> None:
@@ -65,7 +64,7 @@ class MemoryCluster:
             self._server.node.cluster = required
         # Without a log entry, so that revisions and tokens count only the test's own requests.
         store = self._server.machine._store
-        raise_level(store, self._level)
+        raise_level(store, LEVELS.highest)
         self._server.machine.founding.skip_tokens(first_token)
         store.commit()
         self._clients = ClientSet()

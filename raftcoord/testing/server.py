@@ -1,10 +1,10 @@
 """The real state machine, gateway and HTTP server, wired to a `LocalNode`."""
 
-import asyncio
 import itertools
 import random
 from typing import Any
 
+from raftcoord.client.runtime import clock
 from raftcoord.machine.machine import Applied, Machine
 from raftcoord.machine.transactions.failures import Failure
 from raftcoord.server.app import build
@@ -104,7 +104,7 @@ class InMemoryServer:
 
     def _real_age(self, number: int, name: str, failure: Failure) -> int:
         """Return the milliseconds since a failure was first seen, so that its backoff ends."""
-        now = asyncio.get_running_loop().time()
+        now = clock.now()  # unlike the event loop's clock, this one runs on under freezegun
         return round(1000 * (now - self._failed_at.setdefault((number, name, failure), now)))
 
     def _applied(self, revision: int, applied: Applied) -> None:

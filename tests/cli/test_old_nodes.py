@@ -43,9 +43,9 @@ def test_unsupported_node_is_named_with_its_version(node: list[str]) -> None:
     address, version = node
     named = f"runs version {version}, but this command needs 0.8.0 or later"
     assert named in run("status", "--nodes", address)
-    for words in ["cluster", "show"], ["cluster", "can-stop"], ["workers"]:
+    for words in ["cluster", "show"], ["cluster", "can-stop"], ["workers"], ["tx", "ls"]:
         assert named in run(*words, "--nodes", address, code=1)
-    for words in ["budget"], ["tx", "ls"], ["key", "get", "k"]:
+    for words in ["budget"], ["key", "get", "k"]:
         CliRunner().invoke(main, [*words, "--nodes", address], catch_exceptions=False)
 
 

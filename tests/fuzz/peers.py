@@ -143,6 +143,8 @@ def frames(data: bytes) -> None:
 class _Owner:
     """Fake transport and socket."""
 
+    lowest_level = 1
+
     def __init__(self) -> None:
         self.reports: list[str] = []
         self.messages = 0

@@ -25,7 +25,7 @@ from raftcoord.cli.shared.common import (
 )
 from raftcoord.client import Client, Unavailable
 from raftcoord.client.extensions import request
-from raftcoord.errors import Forbidden, Overloaded, Unauthenticated
+from raftcoord.errors import Forbidden, Overloaded, StateError, Unauthenticated
 
 HAS_PROBLEMS = 1
 INTERVAL = 0.5
@@ -180,7 +180,9 @@ def _unanswered_problems(member: dict[str, Any], responses: Responses) -> Iterat
     listed = _addresses(found)
     reached = sum(responses.nodes.get(http) == one for one, http in listed.items())
     is_unreachable = isinstance(error, Unavailable) and member.get("connected")
-    if found["leader"] is None:
+    if isinstance(error, StateError):  # it has answered, but its release is too old
+        yield error.detail
+    elif found["leader"] is None:
         yield f"{name} does not answer at {address}, and may know a leader"
     elif isinstance(error, Overloaded) or (is_unreachable and 2 * reached > len(listed)):
         yield f"{name} does not serve clients at {address}: {error.detail}"

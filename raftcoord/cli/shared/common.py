@@ -209,8 +209,10 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
             with Client(nodes, ca=ca) as client:
                 try:
                     command(client, **values)
-                except (KeyError, Malformed, NotFound):  # an old node lacks fields and routes
-                    require_supported(get(client, "/v1/status"), functools.partial(get, client))
+                except (KeyError, NotFound, Malformed) as error:
+                    # An old node lacks fields, routes, and this parameter of `tx`.
+                    if not isinstance(error, Malformed) or error.fields.get("field") == "problems":
+                        require_supported(get(client, "/v1/status"), functools.partial(get, client))
                     raise
         except RaftcoordError as error:
             fail(error)

@@ -14,6 +14,8 @@ from raftcoord.client.runtime.clock import now
 MIN_BACKOFF: Final = 1.0
 MAX_BACKOFF: Final = 300.0
 """Seconds of the first and the longest delay, unless the run has its own options."""
+MAX_DOUBLINGS: Final = 32
+"""Enough to reach any longest delay. Without a limit, the power would overflow a float."""
 MAX_REMEMBERED: Final = 1_024
 """Unreported failures that a worker, or a `Saga` for `run`, keeps. Also a `Saga`'s refusals."""
 
@@ -33,12 +35,15 @@ class UnreportedFailures:
         self._delays: OrderedDict[tuple[str, str | None, str], _Delay] = OrderedDict()
 
     def add(self, view: View, name: str) -> None:
-        """Delay a participant's function, twice as long as after its last such failure."""
+        """Delay a participant's function, twice as long as after its last failure."""
         options = view.get("options", {})
         first = options.get("retry_interval", MIN_BACKOFF)
         longest = options.get("max_retry_interval", max(first, MAX_BACKOFF))
-        last = self._delays.get(_key(view, name))
-        interval = min(first if last is None else 2 * last.interval, longest)
+        if (last := self._delays.get(_key(view, name))) is not None:
+            interval = min(2 * last.interval, longest)
+        else:
+            recorded = view["participants"][name].get("failure", {}).get("attempts", 0)
+            interval = min(first * 2 ** min(recorded, MAX_DOUBLINGS), longest)
         end = now() + interval * jitter.uniform(0.75, 1.0)
         put_bounded(self._delays, _key(view, name), _Delay(interval, end))
 

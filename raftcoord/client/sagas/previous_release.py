@@ -2,8 +2,7 @@
 
 Such a node sends no `calls`. Nodes are upgraded before workers, but they can also be rolled back,
 and a worker that stopped then would let its runs time out. The node's `step` and `next_in` are
-enough to go on safely, at the price of a read after each function. But they name only one undo,
-so none overtakes a failing one.
+enough to go on safely, at the price of a read after each function.
 
 Each response is judged by itself, so the process notices an upgraded node at once.
 """
@@ -13,6 +12,7 @@ from functools import cache
 
 from raftcoord.client.sagas.backoff import View
 from raftcoord.shared.results import Call
+from raftcoord.shared.saga_hooks import is_hook_of
 
 _log = logging.getLogger("raftcoord.sagas")
 
@@ -22,6 +22,9 @@ def calls_in(view: View) -> list[Call]:
     parts = view["participants"]
     if view["decision"] == "commit":
         names = [name for name, part in parts.items() if not part["acked"]]
+    elif view["decision"] == "abort" and view.get("options", {}).get("undo") != "in_order":
+        pending = [name for name, part in reversed(parts.items()) if not part["acked"]]
+        names = [name for name in pending if not is_hook_of(name, "abort")] or pending
     else:
         names = [view["step"]] if "step" in view else []
     return [
@@ -35,6 +38,6 @@ def warn_once(prefix: str) -> None:
     """Tell the operator that the nodes of a saga are older than this process."""
     _log.warning(
         "a node of 0.8.0 serves the runs of %s: upgrade the nodes before the workers. Until then,"
-        " each function costs one more request, and a failing undo delays those of earlier steps",
+        " each function costs one more request",
         prefix,
     )

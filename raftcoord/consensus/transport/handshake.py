@@ -57,8 +57,8 @@ EXPLANATIONS: Final = {
         " of the node that does not belong here, or restore all nodes from one backup"
     ),
     "release": (
-        "its release is too old to run beside this one. Either stop all nodes and then start the"
-        " new release on each, or put this node back on the cluster's release"
+        "its release is too old to run beside this one. Stop all nodes of that release, which"
+        " causes an outage if they are a majority, and then start them with the new one"
     ),
     "secret": "it has a different secret; see peers.secret_file",
     "self": "it is this node itself; check the addresses in cluster.members",

@@ -327,6 +327,7 @@ class PeerTransport(Transport):
     def linked(self, connection: PeerConnection) -> None:
         """Start using a connection after its handshake, replacing any older one."""
         self._handshaking.pop(connection, None)
+        self._refused_at["release"].pop(connection.id, None)  # it has been upgraded
         self.counters["connections"] += 1
         self._order += 1
         connection.linked_order = self._order

@@ -59,8 +59,9 @@ PROBLEMS: Final = {
         " name: stop the node that does not belong here, and replace its data"
     ),
     "member-too-old": (
-        "{node} refuses {member}, whose release is too old to run beside its own: either stop all"
-        " nodes and then start the new release on each, or put {node} back on the cluster's release"
+        "{node} refuses {member}, whose release is too old to run beside its own: stop all nodes of"
+        " that release, which causes an outage if they are a majority, and then start them with the"
+        " new one"
     ),
     "member-silent": "{member} is connected to {node} and does not answer",
     "member-lags": "{member} is {count} entries behind",

@@ -95,7 +95,8 @@ class DueRuns:
             unused = [other for other in others if not other.has_waiters]
             if not unused:
                 text = f"workers with {MAX_VERSIONS} other sets of steps wait for {prefix} here"
-                raise LimitReached(f"{text}; omit steps", field="steps", limit=MAX_VERSIONS)
+                advice = "stop the workers of its older versions"
+                raise LimitReached(f"{text}; {advice}", field="steps", limit=MAX_VERSIONS)
             self._drop(min(unused, key=attrgetter("used_at")))
         if not self.places.take(identity):
             raise too_many_waiters()

@@ -112,7 +112,7 @@ class Schedule:
     def _wait(self, number: int, record: Transaction, name: str, grace: int) -> int:
         """Return the time until a function's backoff, and `grace` after it, have passed."""
         failure = self.failure(number, record, name)
-        if failure is None or failure.retry_requests or not calls_function(name, record.decision):
+        if failure is None or failure.retry_requests:
             return 0
         share = 1 - (1 - SHORTEST_BACKOFF) * _scatter(number + failure.time)
         age = self._now() - failure.time + self.uncounted_age(number, name, failure)

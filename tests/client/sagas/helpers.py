@@ -1,8 +1,14 @@
-"""A saga with scripted steps."""
+"""A saga with scripted steps, and a worker for it."""
 
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from typing import Any
 
 from raftcoord.client import Message, Saga
+from tests.client.harness import WAIT_TIMEOUT
+
+PATIENT = {"retry_interval": 3_600}
 
 
 class Order(Saga):
@@ -45,3 +51,19 @@ class Hooked(Order):
         if isinstance(action, BaseException):
             raise action
         return action and action(message)
+
+
+@contextmanager
+def working(saga, client, **options):
+    stop = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        job = pool.submit(saga.work, client, stop=stop, **options)
+        try:
+            yield job
+        finally:
+            stop.set()
+        job.result()
+
+
+def finish(run):
+    return run.wait(WAIT_TIMEOUT, until="finished")

@@ -77,9 +77,9 @@ def clock(cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch) -> Clock:
         made.pause(seconds)
         return wait(saga, 0, **until)
 
-    # A `MemoryCluster` adds the time of its event loop to that of the cluster.
-    loop = SimpleNamespace(time=lambda: 0.0 if made.moves_cluster else made.time)
-    monkeypatch.setattr(server, "asyncio", SimpleNamespace(get_running_loop=lambda: loop))
+    # A `MemoryCluster` adds real time to that of the cluster.
+    real = SimpleNamespace(now=lambda: 0.0 if made.moves_cluster else made.time)
+    monkeypatch.setattr(server, "clock", real)
     monkeypatch.setattr(TrackedTransaction, "wait", virtual_wait)
     monkeypatch.setattr(schedule, "SHORTEST_BACKOFF", 1.0)
     monkeypatch.setattr(backoff, "jitter", SimpleNamespace(uniform=max))
@@ -201,7 +201,7 @@ def test_an_unreported_failure_delays_its_process_until_a_report_succeeds(
     saga = outage.process()
     while not saga.run(client, key="42", wait=3).finished:
         pass
-    assert outage.gaps == [10, 20, 30, 10, 10]
+    assert outage.gaps == [10, 20, 30, 10, 20]
 
 
 def test_a_failing_undo_does_not_delay_those_that_a_dead_process_left(

@@ -4,8 +4,6 @@ import asyncio
 import contextvars
 import threading
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 
 import pytest
 
@@ -16,11 +14,10 @@ from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.commands import ClaimRun, Envelope, encode
 from raftcoord.errors import LimitReached, Malformed, OutcomeUnknown, UpgradeUnfinished
 from tests.client.harness import WAIT_TIMEOUT
-from tests.client.sagas.helpers import Hooked, Order
+from tests.client.sagas.helpers import PATIENT, Hooked, Order, finish, working
 from tests.cluster.harness import wait_for
 
 HOUR = 3_600
-PATIENT = {"retry_interval": HOUR}
 
 
 @pytest.fixture
@@ -39,18 +36,6 @@ def sent(monkeypatch):
     return counts
 
 
-@contextmanager
-def working(saga, client, **options):
-    stop = threading.Event()
-    with ThreadPoolExecutor() as pool:
-        job = pool.submit(saga.work, client, stop=stop, **options)
-        try:
-            yield job
-        finally:
-            stop.set()
-        job.result()
-
-
 def locks(cluster):
     return cluster.do(lambda server: list(server.machine.locks.table.rows))
 
@@ -62,10 +47,6 @@ def await_claims(cluster, count=None):
 
 def await_release(cluster):
     cluster.until(lambda server: not server.machine.locks.table.rows)
-
-
-def finish(run):
-    return run.wait(WAIT_TIMEOUT, until="finished")
 
 
 @pytest.mark.parametrize(
@@ -517,6 +498,7 @@ def test_a_refused_claim_names_both_rules(cluster, client, call, keys, lock_name
     with identity_with(cluster, client, rules) as other, pytest.raises(Forbidden) as raised:
         CALLS[call](order, other)
     assert "`write transactions steps/order/` and `write locks steps/order/`" in str(raised.value)
+    assert ("has begun" in str(raised.value)) == (call == "run")
     assert order.calls == ""
 
 

@@ -157,3 +157,10 @@ def test_unusable_hooks_are_rejected(client):
     without_steps.on_commit(print)
     with pytest.raises(Malformed, match="no steps"):
         without_steps.start(client)
+
+
+def test_each_on_commit_hook_sees_a_commit_vote(client):
+    votes = []
+    order = Hooked(**{name: [lambda message: votes.append(message.vote)] for name in "MN"})
+    order.run(client)
+    assert votes == ["commit", "commit"]

@@ -27,7 +27,6 @@ from raftcoord.client import (
     receive,
 )
 from raftcoord.client.sagas import worker
-from raftcoord.commands import COUNTED_FAILURES
 from raftcoord.server.saga_callbacks import notes
 from tests.cli.helpers import Cli, lines
 from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
@@ -298,13 +297,3 @@ def test_forget_gives_up_on_an_undo(shop: Shop) -> None:
     shop.cli.run("tx", "forget", KEY, "--yes")
     assert shop.gauge("callbacks_failing") == 0
     assert "has no request" in shop.cli.run("tx", "retry", KEY, code=1)
-
-
-def test_retry_of_a_python_step_names_the_level_that_it_needs(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(InspectedCluster, "_level", COUNTED_FAILURES - 1)
-    with InspectedCluster() as cluster, Shop(cluster, "python") as shop:
-        shop.script = {"a": [OSError()]}
-        shop.begin(retry_interval=HOUR)
-        assert f"feature level {COUNTED_FAILURES}" in shop.cli.run("tx", "retry", KEY, code=1)

@@ -7,8 +7,7 @@ import pytest
 from raftcoord.client import StepRefused
 from raftcoord.client.sagas import previous_release
 from raftcoord.client.transport.cluster import ClusterConnection
-from tests.client.sagas.helpers import Hooked
-from tests.client.sagas.test_dispatch import PATIENT, finish, working
+from tests.client.sagas.helpers import PATIENT, Hooked, finish, working
 
 
 def remove_calls(value):
@@ -52,6 +51,13 @@ def test_functions_keep_their_order(client, script, calls, is_worker):
         order.work(client, once=True)
         order.work(client, once=True)
         assert run.wait(0, until="finished")
+    assert order.calls == calls
+
+
+@pytest.mark.parametrize(("undo", "calls"), [("overtake", "xbBX"), ("in_order", "xbB")])
+def test_a_failing_undo_delays_earlier_ones_only_if_they_run_in_order(client, undo, calls):
+    order = Hooked(options=PATIENT | {"undo": undo}, b=[StepRefused()], B=[OSError()])
+    order.run(client, wait=0)
     assert order.calls == calls
 
 

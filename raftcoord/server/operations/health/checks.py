@@ -240,7 +240,7 @@ def _level_problems(status: NodeStatus) -> Iterator[HealthProblem]:
     known = {name: member.level or 0 for name, member in members_of(status).items()}
     highest = max(known.values(), default=0)
     behind = [name for name, level in known.items() if level < highest]
-    if status.level < highest and behind:
+    if status.level < highest and behind and not status.too_old:
         yield HealthProblem(
             "upgrade-unfinished", level=status.level, members=", ".join(behind), highest=highest
         )
