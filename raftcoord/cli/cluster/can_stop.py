@@ -188,8 +188,8 @@ def judge(
         # A node that returned with this version could not serve under the present leader.
         safe = False
         reason = (
-            f"the cluster has stayed at feature level {level}: first start, upgrade to"
-            f" {OLDEST_RELEASE} or remove the members that `raftcoord cluster show` names"
+            f"an earlier upgrade has stayed at feature level {level}: first finish it with the"
+            f" command and the manual of {OLDEST_RELEASE}"
         )
     elif stopping and (majority := majority_without(stopping)):
         safe, reason = True, f"without {named}, the majority {', '.join(majority)} remains"

@@ -25,7 +25,7 @@ def require_supported(view: Mapping[str, Any], read: Callable[[str], Any]) -> No
     if _numbers(version) < _numbers(OLDEST_RELEASE):
         raise StateError(
             f"{view['node']} runs version {version}, but this command needs {OLDEST_RELEASE} or"
-            " later: use that version's command. To upgrade from it, stop all nodes first"
+            " later: use that version's command, or see 'Upgrades' in the manual"
         )
 
 

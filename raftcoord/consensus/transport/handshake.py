@@ -57,8 +57,9 @@ EXPLANATIONS: Final = {
         " of the node that does not belong here, or restore all nodes from one backup"
     ),
     "release": (
-        "its release is too old to run beside this one. Stop all nodes of that release, which"
-        " causes an outage if they are a majority, and then start them with the new one"
+        "its release is too old to run beside this one. To upgrade, stop all nodes of that release"
+        " and start them with the new one; first read 'Upgrade from an earlier release' in the"
+        " manual, because that is irreversible and can cause an outage"
     ),
     "secret": "it has a different secret; see peers.secret_file",
     "self": "it is this node itself; check the addresses in cluster.members",

@@ -129,7 +129,7 @@ export default {
   "problem.catching-up": "{node} 还没有赶上 {leader}",
   "problem.member-disconnected": "{member} 与 {node} 没有连接",
   "problem.other-cluster": "{node} 拒绝了 {member}：两者的数据属于同名的不同集群；请停止不属于本集群的节点，并替换其数据",
-  "problem.member-too-old": "{node} 拒绝了 {member}：后者的版本太旧，不能与 {node} 一起运行；请先停止该版本的所有节点（若它们占多数，服务会中断），再用新版本启动它们",
+  "problem.member-too-old": "{node} 拒绝了 {member}：后者的版本太旧，不能与 {node} 一起运行；如需升级，请先停止该版本的所有节点，再用新版本启动它们；此操作不可逆且可能中断服务，请先阅读手册中的“Upgrade from an earlier release”",
   "problem.member-silent": "{member} 已连接到 {node}，但没有响应",
   "problem.member-lags": "{member} 落后 {count} 条",
   "problem.disk-slow": "{node} 的磁盘很慢：每次刷盘耗时 {sync_ms} ms，一旦多数派需要该节点，短于 {ttl} 秒的租约可能过期；停止其他节点之前，请先检查存储卷",

@@ -59,9 +59,9 @@ PROBLEMS: Final = {
         " name: stop the node that does not belong here, and replace its data"
     ),
     "member-too-old": (
-        "{node} refuses {member}, whose release is too old to run beside its own: stop all nodes of"
-        " that release, which causes an outage if they are a majority, and then start them with the"
-        " new one"
+        "{node} refuses {member}, whose release is too old to run beside its own: to upgrade, stop"
+        " all nodes of that release and start them with the new one; first read 'Upgrade from an"
+        " earlier release' in the manual, because that is irreversible and can cause an outage"
     ),
     "member-silent": "{member} is connected to {node} and does not answer",
     "member-lags": "{member} is {count} entries behind",

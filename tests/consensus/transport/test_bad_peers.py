@@ -296,7 +296,7 @@ async def test_a_peer_below_the_lowest_level_is_refused(world: World, caplog: An
         old.net.add_peer("n1", new.address)
     await world.until(lambda: bool(new.refused()))
     assert (new.events, new.net.just_refused("release")) == ([], ["n2"])
-    assert "Stop all nodes" in caplog.text
+    assert "stop all nodes" in caplog.text
     old.net.close()
     upgraded = await world.peer("n2", level=9)
     upgraded.net.add_peer("n1", new.address)
