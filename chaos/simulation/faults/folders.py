@@ -119,7 +119,7 @@ class _Displacement:
             return
         if not is_calm(ctx, name):
             self._calm_since = now
-        is_complete = self._is_complete()
+        is_complete = self._is_complete(has_marks=False)
         self._check_acknowledgements(is_complete=bool(is_complete))
         if is_complete is False and now - self._calm_since > GUARD_TIME:
             raise Violation(DURABILITY, f"{name} would restart on a stale copy of {self._folder}")
@@ -140,13 +140,21 @@ class _Displacement:
             text = f"{self._member.name} has noticed the loss of {self._folder}, and acknowledges"
             raise Violation(DURABILITY, f"{text} records that a restart would not find")
 
-    def _is_complete(self) -> bool | None:
-        """Return whether a restart would find all synced entries; None if it would be rejected."""
+    def _is_complete(self, *, has_marks: bool = True) -> bool | None:
+        """Return whether a restart would find all synced entries; None if it would be rejected.
+
+        Args:
+            has_marks: False leaves out the marks by which a start recognizes any copy, as on a file
+                system without birth times. Only the member's guard can then reject it.
+        """
         log = self._node.core.log
         disk = SimDisk()  # reading the member's own disk would use up its injected failures
         disk.put(self._disk.copy(DATA))
         if not disk.exists(JOURNAL):
             return None
+        for name in disk.list(JOURNAL):
+            if name.startswith("running-") and not has_marks:
+                disk.remove(f"{JOURNAL}/{name}")
         try:
             found = recover(disk, JOURNAL, log.cluster, log.node)
             is_complete = (found.number, found.end) >= log.watermark
