@@ -65,17 +65,18 @@ while True:
 """
 )
 """One process with a holder and a waiter, whose session outlasts the freeze."""
+# It keeps writing, because a waiter can sit out an outage, and a failed release is only logged.
 CALLER = """
-import pathlib, sys, time
-from raftcoord.client import Client, Unavailable
+import os, pathlib, sys, time
+from raftcoord.client import Client, OutcomeUnknown, Unavailable
 
-with Client() as client:
+with Client() as client, client.lock(f"job/{os.getpid()}"):
     while True:
         try:
-            with client.lock("job"):
-                time.sleep(0.2)
-        except Unavailable:
+            client.keys.put("job", 1)
+        except (OutcomeUnknown, Unavailable):
             pathlib.Path(sys.argv[1]).touch()
+        time.sleep(0.2)
 """
 
 
@@ -197,7 +198,7 @@ def test_first_outage_outlasts_the_retries_of_a_default_client(
     program = [sys.executable, "-c", CALLER, str(tmp_path / "raised")]
     screen = start("--faults=lose-majority", "--seconds=600", "--copies=2", "--", *program)
     screen.shows("restarted node", 90)
-    wait_for((tmp_path / "raised").exists, "Unavailable")
+    wait_for((tmp_path / "raised").exists, "the error")
 
 
 def test_pass_without_a_running_successor_is_exit_2_if_locks_were_taken(start: Start) -> None:

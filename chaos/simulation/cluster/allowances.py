@@ -91,6 +91,8 @@ def expiry_delay(*, sync: float, round_trip: float = 0.0) -> float:
     The syncs must be steady. The leader's clock then stops during two commits at most, when they
     first become slow (see `rules.clock`). The entry that expires the lease waits for the previous
     one that advanced the clock, and then commits itself.
+
+    Manual: operate/failures.md: "a dead holder's lease ends within its `ttl` plus 12 S + 12 R"
     """
     return 4 * liveness.commit_time(sync=sync, round_trip=round_trip)
 

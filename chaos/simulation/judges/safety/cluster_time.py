@@ -16,10 +16,13 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, NamedTuple
 
+from msgspec import msgpack
+
 from chaos.simulation.judges.base import LEASES, Judge
 from chaos.simulation.judges.safety import allowances
 from chaos.simulation.observer import AppliedEntry
 from chaos.simulation.violation import Violation
+from raftcoord.commands import FoundCluster, RaiseLevel
 from raftcoord.consensus.raft.core import HEADER, REGULAR
 
 RATE_ERROR = allowances.RATE_ERROR
@@ -27,6 +30,7 @@ ROUNDING = 2.0
 """Resolution of the difference of two timestamps, in ms; not an allowance."""
 TICK = 0.5
 """Virtual seconds between ticks, at which queues and pauses are sampled; not an allowance."""
+_OPENING = [msgpack.encode(kind.__struct_config__.tag) for kind in (FoundCluster, RaiseLevel)]
 
 
 @dataclass
@@ -163,11 +167,11 @@ class ClusterTime(Judge):
             self._check_ahead(time, stamp, index, is_deposed=term < self._term)
             if term == self._term and self._stall is None:
                 self._stall = (time, stamp)
-        # The clock of a deposed leader stops, because its entries do not commit.
-        if leadership is not None and leads and term == self._term:
-            is_opening = index <= self.world.hosts[member].node.core.noop_index
-            if not is_opening:  # a leader's clock starts after these entries
-                self._check_pace(time, stamp, member, leadership)
+        # A leader founds the cluster or raises its level before its clock starts. The clock of a
+        # deposed leader stops, because its entries do not commit.
+        is_opening = any(tag in command for tag in _OPENING)
+        if leadership is not None and leads and term == self._term and not is_opening:
+            self._check_pace(time, stamp, member, leadership)
 
     def applied(self, entry: AppliedEntry) -> None:
         time, index = entry.time, entry.index
