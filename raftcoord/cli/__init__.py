@@ -1,10 +1,12 @@
 """The `raftcoord` command line: thin wrappers around the client and the server.
 
 `COMMANDS` names the module of each command, which is imported only when the command runs. A small
-command is one file. A larger command, or a family of commands, is a package.
+command is one file. A larger command, or a family of commands, is a package:
 
-Three packages have no entry in `COMMANDS`:
-
+- `keys`, `rings`, `transactions`, `deploy`, `worker`: one command each.
+- `backups`: `snapshot` and `recover`.
+- `cluster`: `cluster`, `status` and `budget`.
+- `security`: `access` and `certs`.
 - `shared`: the common options, output and error handling.
 - `databases`: `tx recover` and `tx backlog`, and the database connections of `worker`.
 - `lock_run`: the supervision of the child process of `lock run`.
