@@ -3,7 +3,10 @@
 from raftcoord.client import Client
 from raftcoord.commands import KEY_STORE
 from raftcoord.testing import MemoryCluster
+from raftcoord.testing.plugin import raftcoord_client, raftcoord_cluster
 from tests.released import FIRST, Release, each_release_since, output_of, released_build
+
+__all__ = ["raftcoord_client", "raftcoord_cluster"]
 
 PROGRAM = """
 import json, sys
