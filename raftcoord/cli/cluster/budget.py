@@ -108,7 +108,8 @@ def _print(found: dict[str, Any]) -> None:
         for identity in identities:
             echo(f"  {_owner(identity)}")
     history = found["history"]
-    used, limit = _size(history["used"]), _size(history["limit"]) or "none"
+    used = _size(history["used"])
+    limit = _size(history["limit"]) or "none"
     echo(f"History of keys, outside the budget: {used}. Limit: {limit}.")
     echo(f"Finished transactions shrink under pressure: {'yes' if found['shrink'] else 'no'}")
     for text in (*found["problems"], *found["warnings"]):

@@ -102,7 +102,8 @@ class TransactionAges:
     def _forget(self) -> None:
         """Discard the timestamps of finished transactions."""
         table = self._machine.transactions.table
-        entered, self.entered = self.entered, {}
+        entered = self.entered
+        self.entered = {}
         for number, when in entered.items():
             record = table.get(number)
             if record is not None and selection_of(record) in LISTED:
