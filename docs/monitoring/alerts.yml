@@ -171,6 +171,14 @@ groups:
           summary: "A poller has reported {{ $labels.kind }} for 5 minutes{{ with $labels.poller }}: {{ . }}{{ end }}."
           what_to_do: "`raftcoord ring members POLLER` shows each worker's last error, and the worker's log has the traceback. The console's list of rings marks the failing pollers."
 
+      - alert: RaftcoordPollerUnattended
+        expr: max by (job, poller) (raftcoord_pollers_unattended and ignoring (poller) raftcoord_ready == 1) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "A poller has had no worker for 5 minutes{{ with $labels.poller }}: {{ . }}{{ end }}."
+          what_to_do: "Start `raftcoord worker` for it, or check the log of its workers. If the poller is retired, run `raftcoord ring delete POLLER`."
+
       - alert: RaftcoordTransactionsStuck
         expr: max by (job) (raftcoord_transaction_age_seconds{state="committed"}) > 1800
         labels: {severity: ticket}

@@ -7,5 +7,7 @@ lists the keys for itself, so there is no shared list that a stale or failed lis
 - `rounds`: the argument of a round, what `db=` must offer, and the check of the keys.
 - `worker`: the loop of `work`, which starts the listings and the rounds.
 - `schedule`: which key is next, and when a partition may move.
+- `probation`: the search for a key that kills its worker.
+- `suspects`: what the workers tell each other for that search.
 - `member`: the worker's place in the ring, and the status that it publishes there.
 """

@@ -1,7 +1,9 @@
 """The order of one worker's rounds, and the moment at which it may hand a partition over.
 
-Due keys are served in the order in which they became due. Keys that have failed get at most half of
-the concurrency, so that an outage in which each call hangs leaves room for the healthy keys.
+Due keys are served in the order in which they became due. Keys that arrive together are shuffled,
+or workers that live shorter than one pass would all serve the same ones. Keys that have failed get
+at most half of the concurrency, so that an outage in which each call hangs leaves room for the
+healthy keys.
 
 A member hands all its lost partitions over together, once their rounds have ended. Until then no
 other worker may poll their keys, and one hanging round would stop them all. So while a round from
@@ -18,7 +20,8 @@ import threading
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from itertools import count
-from typing import Any, Final, NamedTuple
+from random import Random
+from typing import Any, Final, Literal, NamedTuple
 
 from raftcoord.client.pollers.rounds import PARTITIONS
 from raftcoord.client.runtime import jitter
@@ -53,6 +56,7 @@ class Key:
         ticket: identifies its entry in a queue; 0 if it has none.
         failures: its failed rounds in a row.
         duration: seconds of its last round; infinite unless that has succeeded.
+        hold: present while it is on probation.
     """
 
     value: Any
@@ -61,6 +65,26 @@ class Key:
     ticket: int = 0
     failures: int = 0
     duration: float = math.inf
+    hold: "Hold | None" = None
+
+
+@dataclass(slots=True, eq=False)
+class Hold:
+    """The wait of a key on probation for its first round; see `probation`.
+
+    Attributes:
+        since: when the key became due.
+        state: `held` until `Schedule.admit`, then `admitted`, and `passed` once a round has ended.
+            It is `dropped` if the key has moved or was removed before that.
+    """
+
+    key: Key
+    since: float
+    state: Literal["held", "admitted", "passed", "dropped"] = "held"
+
+    @property
+    def is_open(self) -> bool:
+        return self.state in ("held", "admitted")
 
 
 @dataclass(slots=True, eq=False)
@@ -100,12 +124,21 @@ class Schedule:
     Args:
         pause: seconds between two rounds of a key; None gives each key only one.
         timeout: seconds after which a round is abandoned.
+        is_shuffled: False gives each call the same order.
+
+    Attributes:
+        must_hold: returns whether a key that arrives must wait for `admit`.
     """
 
-    def __init__(self, *, pause: float | None, timeout: float, concurrency: int) -> None:
+    def __init__(
+        self, *, pause: float | None, timeout: float, concurrency: int, is_shuffled: bool = True
+    ) -> None:
+        self.concurrency = concurrency
+        self.must_hold: Callable[[Key], bool] = lambda key: False
+        self._random = Random() if is_shuffled else None
+        self._holds: list[Hold] = []
         self._pause = pause
         self._timeout = timeout
-        self._concurrency = concurrency
         self._lock = threading.Lock()
         self._keys: dict[str, Key] = {}
         self._by_partition: list[dict[str, Key]] = [{} for _ in range(PARTITIONS)]
@@ -136,10 +169,9 @@ class Schedule:
                 key = known.pop(text)
                 del self._by_partition[key.partition][text]
                 self._reset(key)
-            time = now()
             for key in added:
                 known[key.text] = self._by_partition[key.partition][key.text] = key
-                self._enqueue(key, time)
+            self._receive([key for key in added if key.partition in self._owned])
 
     def assign(self, partitions: Mapping[int, Ownership]) -> None:
         """Make the keys of these partitions due at once."""
@@ -147,11 +179,36 @@ class Schedule:
             if self._is_stopping:
                 return
             self._owned.update(partitions)
-            time = now()
+            keys: list[Key] = []
             for partition in partitions:
                 self._leaving_since.pop(partition, None)  # it has returned before its handover
-                for key in self._by_partition[partition].values():
-                    self._enqueue(key, time)
+                keys += self._by_partition[partition].values()
+            self._receive(keys)
+
+    def _receive(self, keys: list[Key]) -> None:
+        if self._random is not None:
+            self._random.shuffle(keys)
+        time = now()
+        for key in keys:
+            if key.hold is None and self.must_hold(key):
+                key.ticket = 0
+                key.hold = Hold(key, time)
+                self._holds.append(key.hold)
+            self._enqueue(key, time)
+
+    def take_holds(self) -> list[Hold]:
+        """Return the holds that have begun since the last call."""
+        with self._lock:
+            holds, self._holds = self._holds, []
+            return holds
+
+    def admit(self, holds: Iterable[Hold]) -> None:
+        """Queue held keys, at the places that they would have had."""
+        with self._lock:
+            for hold in holds:
+                if hold.state == "held":
+                    hold.state = "admitted"
+                    self._enqueue(hold.key, hold.since)
 
     def revoke(self, partitions: Iterable[int]) -> None:
         """Begin to give these partitions up. Call `release` until it succeeds."""
@@ -197,10 +254,14 @@ class Schedule:
         key.ticket = key.failures = 0
         key.duration = math.inf
         self._failing.discard(key)
+        if key.hold is not None:
+            key.hold.state = "dropped"
+            key.hold = None
 
     def _enqueue(self, key: Key, due: float) -> None:
         is_running = key.text in self._active or key.text in self._abandoned
-        if key.partition in self._owned and not is_running:
+        is_held = key.hold is not None and key.hold.state == "held"
+        if key.partition in self._owned and not (is_running or is_held):
             key.ticket = next(self._tickets)
             heapq.heappush(self._retries if key.failures else self._healthy, (due, key.ticket, key))
 
@@ -230,10 +291,10 @@ class Schedule:
             return queue[0][0] if queue else math.inf
 
     def _next_queue(self) -> _Queue | None:
-        is_full = len(self._active) >= self._concurrency or len(self._abandoned) >= MAX_ABANDONED
+        is_full = len(self._active) >= self.concurrency or len(self._abandoned) >= MAX_ABANDONED
         if is_full or self._is_closed:
             return None
-        if not self._retries or self._active_retries >= max(self._concurrency // 2, 1):
+        if not self._retries or self._active_retries >= max(self.concurrency // 2, 1):
             return self._healthy
         is_healthy_first = self._healthy and self._healthy[0] < self._retries[0]
         return self._healthy if is_healthy_first else self._retries
@@ -275,6 +336,9 @@ class Schedule:
             key = self._keys.get(turn.key.text)
             if key is None or key.partition not in self._owned:
                 return
+            if key.hold is not None:
+                key.hold.state = "passed"
+                key.hold = None
             time = now()
             key.duration = math.inf if has_failed else time - turn.began
             key.failures = key.failures + 1 if has_failed else 0
@@ -296,6 +360,14 @@ class Schedule:
             self._abandoned[turn.key.text] = turn
 
     # Reads.
+
+    def owns(self, partition: int) -> bool:
+        """Return whether the worker has a partition, and has not handed it over."""
+        return partition in self._owned
+
+    def owns_any(self) -> bool:
+        """Return whether the worker has any partition."""
+        return bool(self._owned)
 
     def is_idle(self) -> bool:
         """Return whether no round is queued or awaited."""

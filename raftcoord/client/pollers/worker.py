@@ -56,6 +56,7 @@ class PollerWorker:
     Args:
         once: do one round for each key, and raise the error of the listing.
         is_fenced: False only in tests, whose database may have the tokens of an earlier cluster.
+            Chance must not decide their results either, so their keys are not shuffled.
     """
 
     def __init__(
@@ -78,6 +79,7 @@ class PollerWorker:
             pause=None if once else definition.pause,
             timeout=definition.timeout + grace,
             concurrency=concurrency,
+            is_shuffled=is_fenced,
         )
         self._member: PollerMember
         self._failures = FailureLog(_log)
@@ -90,7 +92,9 @@ class PollerWorker:
     async def work(self, stop: Event | None) -> None:
         """See `Poller.work`."""
         core, definition = self._adapter.core, self._definition
-        self._member = PollerMember(core, definition.name, definition.ttl, self._schedule)
+        self._member = PollerMember(
+            core, definition.name, definition.ttl, self._schedule, once=self._once
+        )
         stop = stop or self._adapter.new_event()
         if stop.is_set():
             return

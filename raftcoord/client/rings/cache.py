@@ -178,10 +178,15 @@ class RingCache:
     def _includes(self, version: int) -> bool:
         return self.snapshot is not None and self.snapshot.version >= version
 
-    async def poll(self) -> dict[str, Any]:
-        """Read the ring from the cluster. One that does not exist has version 0 and no handoff."""
+    async def poll(self, version: int | None = None) -> dict[str, Any]:
+        """Read the ring from the cluster. One that does not exist has version 0 and no handoff.
+
+        Args:
+            version: an earlier version of the ring; None for the current one.
+        """
+        target = self._target if version is None else f"{self._target}?version={version}"
         try:
-            return dict((await self._connection.request("GET", self._target)).value)
+            return dict((await self._connection.request("GET", target)).value)
         except UnknownRing:
             return {"version": 0, "handoff": False}
 
@@ -216,6 +221,10 @@ class RingCache:
     def add_listener(self, listener: Listener) -> None:
         """Call `listener` in the background thread for each new version."""
         self._listeners.append(listener)
+
+    def remove_listener(self, listener: Listener) -> None:
+        """Undo `add_listener`."""
+        self._listeners.remove(listener)
 
     async def close(self) -> None:
         """Stop following the ring."""

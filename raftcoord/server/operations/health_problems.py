@@ -201,6 +201,10 @@ WARNINGS: Final = {
         "damaged files that {node} has found since it started: {count}; it has replaced {file};"
         " check its disk"
     ),
+    "pollers-unattended": (
+        "pollers without a worker: {count}, such as {poller} for {seconds}: start `raftcoord"
+        " worker` for each, or run `raftcoord ring delete POLLER` if it is retired"
+    ),
     "run-ages-unknown": (
         "runs of sagas that may have stalled unnoticed: {count}; {node} does not know when they"
         " last advanced, so it counts their ages from a snapshot: ask the other nodes, or check"

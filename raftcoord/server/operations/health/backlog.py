@@ -72,11 +72,19 @@ class Failures(NamedTuple):
     ids: list[int]
 
 
+class IdlePoller(NamedTuple):
+    """A poller whose last worker left its ring `seconds` ago."""
+
+    ring: str
+    seconds: float
+
+
 class Backlog(NamedTuple):
     """Result of one survey."""
 
     handoffs: Handoffs
     failures: Failures
+    pollers: list[IdlePoller]
     runs: StalledRuns
 
 
@@ -85,14 +93,14 @@ class Surveyor:
 
     def __init__(self) -> None:
         self._running = asyncio.Lock()
-        self._last: tuple[Handoffs, Failures] | None = None
+        self._last: tuple[Handoffs, Failures, list[IdlePoller]] | None = None
         self._valid_until = 0.0
         self._runs = RunSurveyor()
 
     async def survey(
         self, gateway: Gateway, health: HealthConfig, *, must_be_complete: bool = False
     ) -> Backlog:
-        """Scan the ring members, the callbacks and the runs of sagas.
+        """Scan the rings, their members, the callbacks and the runs of sagas.
 
         Args:
             must_be_complete: wait for a long scan of the runs. The result before it can be of any
@@ -104,11 +112,12 @@ class Surveyor:
         async with self._running:
             if self._last is None or now() >= self._valid_until:
                 handoffs = await _handoffs(gateway, health.max_handoff_age)
-                self._last = handoffs, await _failures(machine)
+                self._last = handoffs, await _failures(machine), await _idle_pollers(gateway)
                 members, callbacks = machine.rings.handoff, machine.transactions.callbacks
                 rows = (
                     len(members.incarnations) + len(callbacks.table) + len(callbacks.failures.table)
                 )
+                rows += len(machine.rings.table)
                 self._valid_until = now() + rows // ROWS_PER_SECOND
             return Backlog(*self._last, runs)
 
@@ -131,6 +140,22 @@ async def _handoffs(gateway: Gateway, max_age: float) -> Handoffs:
                 oldest.append(OwedHandoff(age, ring, one.member, one.session))
                 oldest = sorted(oldest, reverse=True)[:LISTED_HANDOFFS]
     return Handoffs(owed, overdue, oldest)
+
+
+async def _idle_pollers(gateway: Gateway) -> list[IdlePoller]:
+    """Return the pollers without workers, by name. Only the last member marks a ring as theirs."""
+    rings = gateway.machine.rings
+    found = []
+    async for rows in _slices(rings.table.rows, "settings.handoff"):
+        for name, ring in rows:
+            change = rings.changes.get((name, ring.version))
+            meta = change and change.before and change.before.meta
+            # A call of `work(once=True)` is meant to leave the ring empty.
+            if not meta or poller_status(meta) is None or meta.get("once"):
+                continue
+            if not rings.current_members(name):
+                found.append(IdlePoller(name, gateway.handoff_ages.of_version(name, ring.version)))
+    return sorted(found)
 
 
 def poller_status(meta: Meta | None) -> dict[str, Any] | None:

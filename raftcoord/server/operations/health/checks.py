@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from math import inf
-from typing import Protocol
+from typing import Final, Protocol
 
 from raftcoord.commands import BudgetBounds, Need
 from raftcoord.consensus.rules.slow_disks import delays_elections, majority_sync
@@ -30,6 +30,9 @@ from raftcoord.server.operations.health.shares import HIDDEN, full_shares, may_n
 from raftcoord.server.operations.health_problems import HealthProblem
 from raftcoord.server.operations.leader.members import members_of
 from raftcoord.shared.kinds import Kind
+
+MAX_POLLER_GAP: Final = 300.0
+"""Seconds for which a poller may have no worker, as in the alert `RaftcoordPollerUnattended`."""
 
 MayRead = Callable[[Kind, str], bool]
 """Returns whether the caller may read the resources of a kind with a name ("" for all)."""
@@ -60,11 +63,8 @@ def problems_of(
     Args:
         caller: the identity whose permissions decide which names are shown; None shows all.
     """
-    status, machine, access = context.status(), context.machine, context.machine.access
-
-    def may_read(kind: Kind, name: str) -> bool:
-        return caller is None or not access.begun or access.allows(caller, Need("read", kind, name))
-
+    status, machine = context.status(), context.machine
+    may_read = partial(_may_read, machine, caller)
     return [
         *problems(status, machine.alarms),
         *_tolerance_problems(status),
@@ -78,6 +78,11 @@ def problems_of(
         *_share_problems(context, status.id, caller),
         *_backup_problems(machine, context.health.max_backup_age),
     ]
+
+
+def _may_read(machine: Machine, caller: str | None, kind: Kind, name: str) -> bool:
+    access = machine.access
+    return caller is None or not access.begun or access.allows(caller, Need("read", kind, name))
 
 
 def warnings_of(machine: Machine) -> list[HealthProblem]:
@@ -100,6 +105,16 @@ def saga_warnings(runs: StalledRuns, node: str) -> list[HealthProblem]:
     if not runs.uncertain:
         return []
     return [HealthProblem("run-ages-unknown", node=node, count=runs.uncertain)]
+
+
+def poller_warnings(machine: Machine, backlog: Backlog, caller: str | None) -> list[HealthProblem]:
+    """Return a warning if pollers have had no worker for longer than a restart takes."""
+    idle = [poller for poller in backlog.pollers if poller.seconds >= MAX_POLLER_GAP]
+    if not idle:
+        return []
+    ring, seconds = idle[0]
+    name = ring if _may_read(machine, caller, "rings", ring) else HIDDEN
+    return [HealthProblem("pollers-unattended", count=len(idle), poller=name, seconds=seconds)]
 
 
 def transaction_warnings(context: HealthSources, node: str) -> list[HealthProblem]:

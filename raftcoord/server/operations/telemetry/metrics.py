@@ -47,7 +47,7 @@ from raftcoord.server.operations.health.sagas import StalledRuns
 from raftcoord.server.operations.health_problems import PROBLEMS, HealthProblem
 from raftcoord.server.operations.leader.members import members_of
 from raftcoord.server.operations.output.stderr import log_writer
-from raftcoord.server.operations.telemetry.pollers import MAX_NAMED, Faults, poller_faults
+from raftcoord.server.operations.telemetry.pollers import MAX_NAMED, OTHERS, Faults, poller_faults
 from raftcoord.server.operations.telemetry.request_metrics import RequestMetrics
 from raftcoord.shared.incremental import Incremental
 
@@ -102,7 +102,8 @@ async def render(context: MetricSources, caller: str | None = None) -> bytes:
 
     faults = await poller_faults(context.machine, context.pacer, may_name)
     backlog = await context.surveyor.survey(context.gateway, context.health)
-    metrics = [*_node(context, backlog), _pollers(faults), *_PROCESS.collect()]
+    pollers = _pollers(faults), _unattended_pollers(backlog, may_name)
+    metrics = [*_node(context, backlog), *pollers, *_PROCESS.collect()]
     return await context.pacer.run(_as_text(metrics))
 
 
@@ -403,6 +404,20 @@ def _pollers(faults: Mapping[str, Faults]) -> Metric:
     for poller, counts in faults.items():
         for kind, count in counts._asdict().items():
             gauge.add_metric((poller, kind), count)
+    return gauge
+
+
+def _unattended_pollers(backlog: Backlog, may_name: Callable[[str], bool]) -> Metric:
+    gauge = GaugeMetricFamily(
+        "raftcoord_pollers_unattended",
+        f"1 for each `Poller` whose last worker has left. At most {MAX_NAMED} are named; an empty"
+        " `poller` has the number of the others",
+        labels=("poller",),
+    )
+    named = [ring for ring, _ in backlog.pollers[:MAX_NAMED] if may_name(ring)]
+    gauge.add_metric((OTHERS,), len(backlog.pollers) - len(named))
+    for ring in named:
+        gauge.add_metric((ring,), 1)
     return gauge
 
 
