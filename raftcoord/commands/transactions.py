@@ -211,6 +211,8 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
         nonce: random number for the transaction's `uid`; the state machine has no randomness.
         options: for the requests to participants.
         for_workers: it is a run that its caller does not execute, so it is due at once.
+        queued: it is a run from an outbox. Its timeout starts at its first claim, and it is
+            rejected while its saga's window is full.
 
     Errors: session-gone, guard-failed, transaction-exists, unknown-participant, limit-reached,
     malformed.
@@ -230,11 +232,14 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
     nonce: int = 0
     options: CallbackOptions | None = None
     for_workers: bool = False
+    queued: bool = False
 
     def requested(self) -> "BeginTransaction":
         options = self.options and msgspec.structs.replace(self.options, trace={})
         chosen = None if options == CallbackOptions() else options
-        return msgspec.structs.replace(self, nonce=0, options=chosen, for_workers=False)
+        return msgspec.structs.replace(
+            self, nonce=0, options=chosen, for_workers=False, queued=False
+        )
 
     def needs(self) -> Iterable[Need]:
         yield transaction_need("write", name_of_key(self.key))
@@ -323,7 +328,8 @@ class ReportFailure(Command, frozen=True, tag="transaction.failure"):
     Args:
         decision: the decision that it tried to apply; None if it tried to vote.
 
-    Errors: unknown-transaction, forgotten, unknown-participant.
+    Errors: unknown-transaction, forgotten, unknown-participant, and limit-reached for a
+    participant's first report if transactions have no free space.
     """
 
     essential: ClassVar[bool] = True
@@ -459,9 +465,17 @@ _SENTENCES: refusals.Sentences = {
         "transactions with ask or callbacks have reached the limit of {limit} bytes; retry later,"
         " resolve stuck ones, or pass a shorter retention"
     ),
+    "limit-reached:window": (
+        "the unfinished runs of {name} take half of the free space for transactions; nothing was"
+        " changed; retry when some have finished"
+    ),
     "malformed:abort-on": "abort_on may list only the statuses 400 to 599",
     "malformed:ask-timeout": "timeout must be 1 ms to 30 days",
     "malformed:callback-url": "a callback URL may have at most {limit} characters",
+    "malformed:queued": (
+        "only a run that a worker claims can be queued: it needs ask in_order, decide auto, a key"
+        " with steps/NAME/, and no callbacks or votes"
+    ),
     "malformed:dtm-branch": "this branch_id is taken, with other URLs or data; use a new one",
     "malformed:dtm-branches": "a dtm transaction may have at most {limit} branches",
     "malformed:dtm-bytes": (

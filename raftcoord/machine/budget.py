@@ -4,7 +4,8 @@ The executor calls `check` after each command that has added to the state, and r
 back if it raises. Nothing is ever evicted. A command that frees space or finishes begun work is
 not checked (`Command.essential`), so a full cluster can always be emptied.
 
-- The last tenth of the budget is reserved for sessions and locks, including elections.
+- The last tenth of the budget is reserved for sessions and locks, including elections. From
+  level 10 on they have it even if essential commands have taken the state beyond the budget.
 - An owner must leave 1 byte free for every `SHARE` bytes that it holds. One that keeps growing
   thus stops at 8/9 of the space, a second one at 8/9 of the rest, and small owners keep working.
 - With access control, from level 5 on, the owners are the identities. Against the budget, each is
@@ -29,6 +30,7 @@ from msgspec import Struct
 from raftcoord.commands import (
     HISTORY_LIMIT,
     IDENTITY_SHARES,
+    OUTAGES,
     BudgetBounds,
     BudgetSet,
     Envelope,
@@ -170,7 +172,8 @@ class Budget(Resource):
 
     def free(self, name: str) -> int | None:
         """Return the bytes that a feature may still take, or None if nothing limits it."""
-        tightest = self._tightest(self._store.account(name), name in RESERVED_FOR)
+        reserved = name in RESERVED_FOR
+        tightest = self._tightest(self._store.account(name), reserved, guaranteed=reserved)
         return None if tightest is None else max(tightest[0], 0)
 
     def has_used_share(self, name: str, owner: str, identity: str) -> bool:
@@ -245,13 +248,21 @@ class Budget(Resource):
             return
         for name, owner in grown.items():
             account = self._store.accounts[name]
-            tightest = self._tightest(account, reserved)
+            held = account.bytes if owner is None else account.by_owner.get(owner, 0)
+            # A flood of locks must not take any number of idempotency keys beyond the budget.
+            guaranteed = reserved and (name in RESERVED_FOR or held <= self._reserve())
+            tightest = self._tightest(account, reserved, guaranteed=guaranteed)
             if tightest is None:
                 continue
             free, limited = tightest
-            held = account.bytes if owner is None else account.by_owner.get(owner, 0)
             if held > SHARE * free:
                 raise self._rejection(name, limited, owner, free)
+
+    def exhausted(self, name: str) -> LimitReached:
+        """Return the error for a feature that has no `free` space."""
+        tightest = self._tightest(self._store.account(name), False, guaranteed=False)
+        assert tightest is not None
+        return self._rejection(name, tightest[1], None, 0)
 
     def _rejection(self, feature: str, limited: str, owner: str | None, free: int) -> LimitReached:
         is_share = free > 0
@@ -278,12 +289,27 @@ class Budget(Resource):
             yield name, held, free
         # A lock takes its idempotency key into the reserve, but a flood of keys must not fill that.
         reserved = name in RESERVED_FOR or (reserved and held * SHARE <= self._reserve())
-        if (free := self._free_in_budget(reserved)) is not None:
-            yield MEMORY, store.bytes_of(identity), free
+        if (free := self._free_in_budget(reserved)) is None:
+            return
+        held = store.bytes_of(identity)
+        if reserved and held > SHARE * free and store.level >= OUTAGES:
+            # The workers of an identity whose runs fill the budget need sessions to finish them.
+            held = sum(store.accounts[it].by_identity.get(identity, 0) for it in RESERVED_FOR)
+            free = self._free_in_reserve()
+        yield MEMORY, held, free
 
-    def _tightest(self, account: Account, reserved: bool) -> tuple[int, str] | None:
-        """Return the free bytes under the tighter of the two limits, and that limit's name."""
+    def _tightest(
+        self, account: Account, reserved: bool, *, guaranteed: bool
+    ) -> tuple[int, str] | None:
+        """Return the free bytes under the tighter of the two limits, and that limit's name.
+
+        Args:
+            reserved: the reserve counts as free, as far as the state is within the budget.
+            guaranteed: it counts even beyond that.
+        """
         free, own = self._free_in_budget(reserved), self._free_in(account)
+        if free is not None and guaranteed and self._store.level >= OUTAGES:
+            free = max(free, self._free_in_reserve())
         if free is not None and (own is None or free < own):
             return free, MEMORY
         return None if own is None else (own, account.name)
@@ -305,8 +331,12 @@ class Budget(Resource):
         if self.counts_identities:
             # Locks and sessions fill the reserve first. Otherwise an identity that leaks locks
             # would leave the others only the reserve, and so no space for keys or transactions.
-            reserve = max(reserve - sum(store.accounts[it].bytes for it in RESERVED_FOR), 0)
+            reserve = max(self._free_in_reserve(), 0)
         return budget - reserve - store.bytes
+
+    def _free_in_reserve(self) -> int:
+        """Return the bytes of the reserve that sessions and locks have not taken."""
+        return self._reserve() - sum(self._store.accounts[it].bytes for it in RESERVED_FOR)
 
     def _reserve(self) -> int:
         budget = self._store.counters.get(_BUDGET, 0)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from types import GeneratorType
 from typing import Any
 
-from raftcoord.commands import BUDGETED, BatchDone, Envelope, Replayed, Reply
+from raftcoord.commands import BUDGETED, OUTAGES, BatchDone, ClaimRun, Envelope, Replayed, Reply
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import InternalError, LimitReached, RaftcoordError
 from raftcoord.machine.access.access import Access
@@ -191,6 +191,8 @@ class Executor:
         is_exempt = command.priority or command.essential or type(reply) is Replayed
         if is_exempt or self._budget.is_far_from_limits() or self._store.level < BUDGETED:
             return
+        if type(command) is ClaimRun and self._store.level >= OUTAGES:
+            return  # it continues begun work, and adds at most one lock for each run
         try:
             self._budget.check(envelope.identity)
         except LimitReached:

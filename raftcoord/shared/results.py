@@ -250,6 +250,7 @@ class TransactionFields(TypedDict):
     step: NotRequired[str]
     undoing: NotRequired[bool]
     shrunk: NotRequired[bool]
+    queued: NotRequired[bool]
     holders: NotRequired[int]
     saga: NotRequired[str]
     locks: NotRequired[list[str]]
@@ -283,6 +284,8 @@ class TransactionState(TransactionFields):
         undoing: it has aborted, and participants have work left to undo.
         options: the `StepOptions` that it began with, without `headers`.
         shrunk: its participants and `meta` have been deleted to free memory.
+        queued: it is a run from an outbox that no worker has claimed, so its timeout has not
+            started, and it has no `expires_in`.
         holders: how often a process has locked this open run of a `Saga`. Only a read of one
             transaction has it, from a node that has been running since the run began.
         saga: the name of the `Saga` whose run it is. Reads and lists have it.

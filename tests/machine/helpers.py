@@ -89,6 +89,11 @@ def check_indexes(machine: Machine) -> None:
         assert set(index.rows) == there
         assert index.order is not None
         assert list(index.order.after(None)) == sorted(there)
+    stored, rebuilt = machine.transactions.stored, copy.transactions.stored
+    assert set(rebuilt.with_parts_after(None)) <= set(stored.with_parts_after(None))
+    assert set(stored.with_parts_after(None)) <= set(stored.lists["committed"].rows)
+    assert rebuilt.windows.weights == stored.windows.weights
+    assert all(map(machine.runs.unfinished, stored.windows.table.rows))
     assert copy.transactions.progress.bytes == machine.transactions.progress.bytes
     assert copy.transactions.bytes == machine.transactions.bytes
     assert copy.transactions.stored.keys == machine.transactions.stored.keys

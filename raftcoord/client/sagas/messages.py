@@ -13,11 +13,10 @@ from raftcoord.client.errors import InvalidMessage
 from raftcoord.client.options import Duration
 from raftcoord.errors import Malformed
 from raftcoord.shared import arguments
+from raftcoord.shared.saga_keys import KEY_MARK
 
 MIN_SECRET: Final = 16
 """Bytes of the shortest secret that a node accepts."""
-KEY_MARK: Final = "raftcoord/outbox/"
-"""Part of the key of every row of an outbox, between the sender's prefix and a UUID."""
 
 
 class Message(msgspec.Struct, frozen=True):

@@ -21,7 +21,6 @@ from raftcoord.client.options import (
     check_known,
     parse_transaction_options,
 )
-from raftcoord.client.sagas.messages import KEY_MARK
 from raftcoord.client.sagas.steps import Saga, new_run
 from raftcoord.client.transactions import SAGA_TIMEOUT
 from raftcoord.commands import Ask, TransactionBounds
@@ -30,6 +29,7 @@ from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.operations.driver import Driver, Outgoing
 from raftcoord.errors import Malformed
 from raftcoord.shared import arguments
+from raftcoord.shared.saga_keys import KEY_MARK
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import body_of
 from raftcoord.validation.callback_urls import InvalidUrl, parse

@@ -422,6 +422,13 @@ class Store:
             self.unset(index.rows, key)
         self._reordered[index].append(key)
 
+    def reorder(self, index: Rows[K, bool], key: K) -> None:
+        """Let the order of an index have a key if its rows have it at the end of the entry.
+
+        This logs no change, so a new index that shares the rows of another needs no feature level.
+        """
+        self._reordered[index].append(key)
+
     def keys_between(self, table: Rows[K, R], start: Any, end: Any, limit: int) -> list[K]:
         """Return the first keys of an ordered table from `start` up to, but not including, `end`.
 

@@ -3,6 +3,7 @@
 - `transactions`, `reads`, `errors`: commands and reads.
 - `reports`, `attempts`: failed attempts, and the history of all.
 - `runs`: claims and steps of the runs of a `Saga`.
+- `windows`: the limit on the runs that relays begin for one saga.
 - `listing`, `views`: transactions as shown to callers.
 - `steps`, `options`: the order of requests to participants, and their options.
 - `callbacks`, `failures`: delivery state of those requests, and of participants without a URL.

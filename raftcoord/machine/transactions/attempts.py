@@ -1,6 +1,6 @@
 """History of the attempts to get each participant's vote and to deliver the decision.
 
-The history is for operators, so a report is cut to its limits and never rejected.
+The history is for operators, so a report that exceeds its limits is cut to them.
 """
 
 from collections.abc import Sequence
@@ -42,10 +42,13 @@ class History(Record, frozen=True):
     attempts: tuple[Attempt, ...] = ()
     failed_votes: int = 0
 
-    def extended(self, attempts: Sequence[Attempt]) -> "History":
+    def extended(self, attempts: Sequence[Attempt], *, keeps_earlier: bool = True) -> "History":
         """Return a copy with more attempts.
 
         Failures are written in batches, so one can arrive after the success that followed it.
+
+        Args:
+            keeps_earlier: if False, only the last attempt is kept, and the one with the vote.
         """
         ordered = sorted(
             (*self.attempts, *attempts),
@@ -58,6 +61,8 @@ class History(Record, frozen=True):
         for vote in dropped:
             if vote.is_vote:  # it has the reason of a refusal, so failing undos must not evict it
                 kept[0] = vote
+        if not keeps_earlier:
+            kept = [one for one in kept[:-1] if one.is_vote] + kept[-1:]
         failed_votes = sum(one.decision is None and one.failed is True for one in attempts)
         return History(tuple(kept), self.failed_votes + failed_votes)
 

@@ -20,9 +20,10 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Malformed, UnknownParticipant
 from raftcoord.machine.store.tables import Record
+from raftcoord.shared.saga_keys import saga_prefix
 
 NO_DEADLINE: Final = 1 << 52
-"""Deadline of a transaction without a timeout."""
+"""Deadline of a transaction without a timeout. That of a queued run is this plus its timeout."""
 
 
 class Participant(Record, frozen=True):
@@ -89,6 +90,11 @@ class Transaction(Record, frozen=True):
         if all(participant.acked for participant in self.participants):
             return "finished"
         return "committed" if self.decision == "commit" else "aborted"
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether this is an open run whose timeout waits for its first claim."""
+        return self.deadline > NO_DEADLINE and self.decision is None
 
     @property
     def undoing(self) -> bool:
@@ -199,14 +205,22 @@ def new_transaction(command: BeginTransaction, time: int) -> Transaction:
     if any(len(url) > TransactionBounds.CALLBACK_URL for url in command.callbacks.values()):
         limit = TransactionBounds.CALLBACK_URL
         raise refuse(Malformed, field="callbacks", limit=limit, reason="callback-url")
+    if command.queued and not _is_claimable(command):
+        raise refuse(Malformed, field="queued", reason="queued")
     return Transaction(
         participants=tuple([Participant(name, None, False) for name in names]),
         decide=command.decide,
         session=command.session,
         meta=command.meta,
-        deadline=time + command.timeout,
+        deadline=(NO_DEADLINE if command.queued else time) + command.timeout,
         retention=retention,
         named=None,
         guards=command.guards,
         key=command.key,
     )
+
+
+def _is_claimable(command: BeginTransaction) -> bool:
+    """Return whether workers will claim a new transaction, and so start its timeout."""
+    is_saga = command.ask == "in_order" and command.decide == "auto"
+    return is_saga and bool(saga_prefix(command.key)) and not (command.callbacks or command.votes)

@@ -1,6 +1,12 @@
-"""Commands that report failed attempts, or that ask for the next attempt."""
+"""Commands that report failed attempts, or that ask for the next attempt.
+
+In an outage every transaction fails, and a whole history is twice as large as the rest of a run.
+Reports are therefore bounded: under pressure a history keeps only its last attempt, and without
+free space no history begins. An existing one is still updated, so that its attempts count.
+"""
 
 from raftcoord.commands import (
+    OUTAGES,
     RUN_CLAIMS,
     AttemptReport,
     CallbackNote,
@@ -17,6 +23,7 @@ from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.tables import Store
 from raftcoord.machine.transactions import errors
 from raftcoord.machine.transactions.attempts import History, attempt_of
+from raftcoord.machine.transactions.owners import ACCOUNT
 from raftcoord.machine.transactions.transactions import Transactions
 
 
@@ -54,7 +61,7 @@ class Reports(Resource):
         record = self._transactions.stored.get(number)
         if record is None or name not in record.names():
             return False
-        if note.reports and (note.voting or record.decision):
+        if note.reports and (note.voting or record.decision) and self._has_room(number, name):
             self._add(number, name, None if note.voting else record.decision, *note.reports)
         if not self._callbacks.pending(number, [name]):
             return False
@@ -79,6 +86,8 @@ class Reports(Resource):
         done = participant.vote is not None if decision is None else participant.acked
         if done or decision != record.decision or self._callbacks.pending(number, [name]):
             return record.answer(number)
+        if not self._has_room(number, name):
+            raise self._transactions.budget.exhausted(ACCOUNT)
         history = self._add(number, name, decision, command.report)
         if record.forget_at is None and self._transactions.progress.ask(number) is not None:
             self._callbacks.failures.record(number, name, history)
@@ -86,12 +95,21 @@ class Reports(Resource):
             self._limit_attempts(number, history.failed_votes)
         return self._transactions.require(number).answer(number)
 
+    def _has_room(self, number: int, name: str) -> bool:
+        """Return whether a participant has a history, or there is free space for one."""
+        transactions = self._transactions
+        if self._store.level < OUTAGES or transactions.budget.free(ACCOUNT) != 0:
+            return True
+        return transactions.progress.attempts.get((number, name)) is not None
+
     def _add(
         self, number: int, name: str, decision: Vote | None, *reports: AttemptReport
     ) -> History:
         now, latest = self._store.time, reports[-TransactionBounds.KEPT_ATTEMPTS :]
         attempts = [attempt_of(report, decision, now, failed=True) for report in latest]
-        return self._transactions.stored.add_attempts(number, name, attempts)
+        stored, budget = self._transactions.stored, self._transactions.budget
+        is_short = self._store.level >= OUTAGES and budget.is_under_pressure(ACCOUNT)
+        return stored.add_attempts(number, name, attempts, keeps_earlier=not is_short)
 
     def _limit_attempts(self, number: int, failed: int) -> None:
         if 0 < self._transactions.options(number).vote_attempts <= failed:

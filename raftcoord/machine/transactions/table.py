@@ -24,6 +24,9 @@ from raftcoord.machine.transactions.finished import Details, FinishedTable
 from raftcoord.machine.transactions.owners import ACCOUNT, Owners
 from raftcoord.machine.transactions.progress import ProgressTable
 from raftcoord.machine.transactions.records import Lost, Transaction, name_of
+from raftcoord.machine.transactions.windows import Windows
+from raftcoord.shared.saga_hooks import is_hook
+from raftcoord.shared.saga_keys import KEY_MARK
 
 Selection = Literal[TransactionState, "undoing", "lost"]
 """Filter of a listing."""
@@ -42,6 +45,8 @@ class TransactionTable:
         collect: called with the id of a packed transaction after its retention.
 
     Attributes:
+        with_parts: the rows of the list of committed transactions, but with an order that has only
+            those that may have prepared parts.
         keys: caller-defined key → transaction id.
         lost: first id → range of ids with unknown outcomes.
     """
@@ -62,6 +67,8 @@ class TransactionTable:
         self.lists: dict[Selection | None, Rows[int, bool]] = {
             state: Rows(ordered=True) for state in LISTED
         }
+        self.with_parts: Rows[int, bool] = Rows(ordered=True)
+        self.with_parts.rows = self.lists["committed"].rows
         self.keys: dict[str, int] = store.large_index()
         self.lost: Table[int, Lost] = Table(
             store,
@@ -76,6 +83,7 @@ class TransactionTable:
         self.callbacks = Callbacks(store, owners)
         self.progress = ProgressTable(store, owners)
         self.finished = FinishedTable(store, deadlines, collect)
+        self.windows = Windows(store, owners)
 
     def get(self, number: int) -> Transaction | None:
         """Return the stored record, packed or not."""
@@ -132,6 +140,11 @@ class TransactionTable:
             tables = (self.lists.get(state, self.lost),)
         return merge(*[table.order.after(number) for table in tables if table.order is not None])
 
+    def with_parts_after(self, number: int | None) -> Iterator[int]:
+        """Yield the sorted ids above `number` of the commits that may have prepared parts."""
+        assert self.with_parts.order is not None
+        return self.with_parts.order.after(number)
+
     def listed(self, state: Selection) -> Iterator[int]:
         """Yield the ids of the open, committed or undoing transactions, oldest first."""
         return self.after(state, None)
@@ -159,16 +172,38 @@ class TransactionTable:
             for state in (before, now):
                 if state in self.lists:
                     self._store.set_ordered(self.lists[state], number, state == now)
+            if before == "committed" or (now == "committed" and self._may_prepare(number, record)):
+                self._store.reorder(self.with_parts, number)
+            if now not in self.lists:
+                self.windows.leave(number, record)
 
-    def add_attempts(self, number: int, name: str, attempts: Sequence[Attempt]) -> History:
+    def _may_prepare(self, number: int, record: Transaction) -> bool:
+        """Return False for a run with hooks and for an outbox's message, which prepare no parts.
+
+        These are the transactions that pile up as committed while a receiver is down.
+        """
+        if self.progress.ask(number) is None:
+            return KEY_MARK not in (record.key or "")
+        return not any(map(is_hook, record.names()))
+
+    def add_attempts(
+        self,
+        number: int,
+        name: str,
+        attempts: Sequence[Attempt],
+        *,
+        keeps_earlier: bool = True,
+    ) -> History:
         """Extend the history of a participant, and return it."""
         packed = self.finished.get(number)
         if packed is None:
-            history = (self.progress.attempts.get((number, name)) or History()).extended(attempts)
+            history = self.progress.attempts.get((number, name)) or History()
+            history = history.extended(attempts, keeps_earlier=keeps_earlier)
             self._store.put(self.progress.attempts, (number, name), history)
             return history
         known = packed.history()
-        history = known[name] = known.get(name, History()).extended(attempts)
+        history = known.get(name, History()).extended(attempts, keeps_earlier=keeps_earlier)
+        known[name] = history
         self.finished.update(number, histories=tuple(map(known.get, packed.record.names())))
         return history
 
@@ -201,6 +236,7 @@ class TransactionTable:
             self.finished.delete(number)
         else:
             self._store.delete(self.table, number)
+            self.windows.leave(number, record)
         if record.key is not None and self.keys.get(record.key) == number:
             self._store.unset(self.keys, record.key)
 
@@ -213,14 +249,20 @@ class TransactionTable:
     def rebuild(self) -> Iterator[None]:
         """Rebuild the indexes from the tables, in steps."""
         listed: dict[Selection | None, dict[int, bool]] = {state: {} for state in self.lists}
+        with_parts: dict[int, bool] = {}
         for numbers, records in self.table.scan():
             for number, record in zip(numbers, records, strict=True):
                 self._index_key(record.key, number)
                 if (state := selection_of(record)) in listed:
                     listed[state][number] = True
+                if state == "committed" and self._may_prepare(number, record):
+                    with_parts[number] = True
             yield
         for selection, index in self.lists.items():
             yield from index.load_incrementally(listed[selection])
+        yield from self.with_parts.load_incrementally(with_parts)
+        self.with_parts.rows = self.lists["committed"].rows
+        yield from self.windows.rebuild(self.table)
         for keys in self.finished.named():
             for key, number in keys:
                 self._index_key(key, number)

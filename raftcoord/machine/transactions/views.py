@@ -86,6 +86,7 @@ class TransactionView(Struct, frozen=True, gc=False):
     Args:
         options: without `headers` and `trace`.
         shrunk: only id, key, decision and reason are left.
+        queued: its timeout starts at its first claim.
     """
 
     id: int
@@ -107,6 +108,7 @@ class TransactionView(Struct, frozen=True, gc=False):
     undoing: bool = False
     options: CallbackOptions | None = None
     shrunk: bool = False
+    queued: bool = False
 
 
 def _attempt(attempt: Attempt, time: int) -> AttemptView:
@@ -142,7 +144,7 @@ def view_of(
         name: tuple(_attempt(one, time) for one in history.attempts)
         for name, history in details.history().items()
     }
-    expires = record.decision is None and record.deadline != NO_DEADLINE
+    expires = record.decision is None and record.deadline < NO_DEADLINE
     view = TransactionView(
         id=number,
         state=record.state,
@@ -179,10 +181,13 @@ def view_of(
         age=max(time - progress.begun, 0),
         step=steps.current_step(record) if has_step else None,
         undoing=record.undoing,
+        queued=record.is_queued,
     )
 
 
 def lost_view_of(number: int, details: Details, time: int) -> TransactionView:
     """Return the view of a transaction that was open at the backup."""
     view = view_of(number, details, {}, {}, [], time)
-    return replace(view, state="lost", reason="outcome-lost", expires_in=None, session=None)
+    return replace(
+        view, state="lost", reason="outcome-lost", expires_in=None, session=None, queued=False
+    )

@@ -8,7 +8,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-MARKER: Final = "steps/"
+from raftcoord.shared.saga_keys import MARKER, saga_prefix
+
 FORGETTING: Final = {"purpose": "forget"}
 """The `meta` with which an operator holds a run's lock. Such a holder is no worker."""
 _SAGA: Final = re.compile(f"(?=({MARKER}[^/]+/))")
@@ -36,13 +37,9 @@ def lock_names(view: Mapping[str, Any]) -> list[str]:
 
 
 def saga_of(key: str) -> str | None:
-    """Return the name of the saga of a run's key, or None if it has not that form.
-
-    No record tells where the prefix ends. The first `steps/` counts, because a developer chooses
-    the prefix, whereas the caller's key can be any text, such as the key of another run.
-    """
-    match = _SAGA.search(key)
-    return None if match is None else match[1].removeprefix(MARKER).removesuffix("/")
+    """Return the name of the saga of a run's key, or None if it has not that form."""
+    prefix = saga_prefix(key)
+    return prefix.split("/")[-2] if prefix else None
 
 
 def saga_infix(name: str) -> str:

@@ -148,7 +148,18 @@ class _Runs(queries.Query):
     problems: Annotated[bool, queries.SWITCH] = False
 
 
-class _List(_Filters, _Outcome, _Runs):
+class _Parts(queries.Query):
+    """The filter for a relay.
+
+    Attributes:
+        parts: `true` lists only the committed transactions that may have prepared parts in a
+            database: no run with hooks, and no message of an outbox. Default: false.
+    """
+
+    parts: Annotated[bool, queries.SWITCH] = False
+
+
+class _List(_Filters, _Outcome, _Runs, _Parts):
     """The parameters of a list of transactions, in the order that generated clients know."""
 
 
@@ -174,7 +185,9 @@ async def list_transactions(context: AppContext, request: Request, params: _List
         # The permission for `prefix` is not enough: "d" also selects all of dtm's transactions.
         is_visible = partial(may_read_transaction, context, request)
         among = None
-        if problems and params.problem:
+        if params.parts:
+            among = context.machine.transactions.stored.with_parts_after(params.after)
+        elif problems and params.problem:
             among = problems.candidates(params.problem, params.after)
         rows, cursor = listing.page(
             transactions=context.machine.transactions,

@@ -163,6 +163,8 @@ def view_of(
         view["options"] = _options(transaction.options)
     if transaction.shrunk:
         view["shrunk"] = True
+    if transaction.queued:
+        view["queued"] = True
     return view
 
 

@@ -15,9 +15,9 @@ from click.testing import CliRunner
 
 from raftcoord.cli import main as cli
 from raftcoord.client import Client, Message
-from raftcoord.client.sagas.messages import KEY_MARK
 from raftcoord.contrib import postgres, sql
 from raftcoord.errors import GuardFailed
+from raftcoord.shared.saga_keys import KEY_MARK
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.harness.helpers import each_release_with_tables, run_released
