@@ -73,6 +73,23 @@ class Conversions:
     def await_claims(self, count):
         self.cluster.until(lambda server: server.gateway.due_runs.waiters == count)
 
+    def await_idle_claims(self):
+        """Wait until the worker has locked every due run, and its further claims find none.
+
+        A claim also waits while its queue fills, and until the node has served earlier claims.
+        """
+
+        def is_idle(server):
+            due_runs = server.gateway.due_runs
+            return any(
+                queue.is_filled
+                and queue.first_time() > due_runs.now()
+                and sum(map(len, queue._waiting.values())) == MAX_CLAIMS
+                for queue in due_runs._all()
+            )
+
+        self.cluster.until(is_idle)
+
     def finish(self, name):
         (self._folder / f"go-{name}").touch()
         assert self._runs[name].wait(60, until="finished") == "commit"
@@ -165,7 +182,7 @@ def test_a_run_that_kills_each_worker_takes_no_others_with_it(runs):
 
     def start_worker():
         worker = runs.start_worker(concurrency=len(healthy) + 1 + MAX_CLAIMS)
-        runs.await_claims(MAX_CLAIMS)
+        runs.await_idle_claims()
         return worker
 
     for _ in range(DELAYED_DEATHS):
@@ -174,7 +191,7 @@ def test_a_run_that_kills_each_worker_takes_no_others_with_it(runs):
         runs.kill(worker)
     deaths, idle_ticks, worker = DELAYED_DEATHS, 0, start_worker()
     while healthy or deaths < REPEATED_DEATHS:
-        runs.await_claims(MAX_CLAIMS)  # so every due run is locked
+        runs.await_idle_claims()
         if "bad" in (locked := runs.locked()):
             runs.kill(worker)
             deaths, idle_ticks, worker = deaths + 1, 0, start_worker()
