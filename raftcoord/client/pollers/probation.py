@@ -12,10 +12,13 @@ member, many at a time. If it dies too, each announced key gets a *strike*.
 |---|---|---|
 | 0 | `MAX_ANNOUNCED` | at once, so a single kill costs only a few writes |
 | 1 | the worker's concurrency | at once, and before those without a strike |
-| `ALONE` | 1 | after a `ttl`, in which the other keys pass their probation |
+| `ALONE` | 1 | after one or two `ttl`, in which other keys pass their probation |
 | from `KILLER` | 1 | after a growing delay; the key counts as failing |
 
 Keys that have passed run as usual meanwhile. The fourth death in a row thus names a key.
+
+All pollers of a process see the same deaths. The delays are random, or each of them would run a
+suspect at the moment of the real killer's round, every time.
 
 The owner of a suspect publishes its strikes. Every worker copies those of a member that leaves, and
 those of all members before it takes partitions over. A stale copy costs one announced round.
@@ -38,13 +41,14 @@ from raftcoord.client.pollers.suspects import (
     id_of,
     partition_in,
 )
+from raftcoord.client.runtime import jitter
 
 ALONE: Final = 2
 KILLER: Final = 3
-FIRST_DELAY: Final = 10
+FIRST_DELAY: Final = 20
 LAST_DELAY: Final = 60
-"""A killer's delay doubles between these multiples of the `ttl`, which is what each of its deaths
-costs the worker's other keys."""
+"""A killer's longest delay doubles between these multiples of the `ttl`, which is what each of its
+deaths costs the worker's other keys."""
 MAX_DELAY: Final = 3_600
 """Seconds."""
 LINGER: Final = 60
@@ -88,17 +92,21 @@ class Probation:
 
     def _note_death(self, announced: list[int], suspects: Mapping[int, Suspicion]) -> None:
         self._doubted.update(each for each in range(PARTITIONS) if not self._schedule.owns(each))
+        share = jitter.uniform(0.5, 1.0)  # one for all keys, which then make one group of a record
         # Many killers would otherwise take turns, each within its own delay.
-        self._killers_due = time() + self._delay(KILLER)
+        self._killers_due = time() + share * self._delay(KILLER)
+        died = time()
         struck = {}
         for each in announced:
             strikes = suspects[each].strikes + 1 if each in suspects else 1
-            struck[each] = Suspicion(strikes=strikes, due=math.floor(time() + self._delay(strikes)))
+            due = math.floor(died + share * self._delay(strikes))
+            struck[each] = Suspicion(strikes=strikes, due=due)
         self._copy(struck)
 
     def _delay(self, strikes: int) -> float:
+        """Return the most seconds from a death to the next round of a key with these strikes."""
         if strikes < KILLER:
-            return self._ttl if strikes == ALONE else 0
+            return 2 * self._ttl if strikes == ALONE else 0
         factor = min(FIRST_DELAY << min(strikes - KILLER, 8), LAST_DELAY)
         return min(factor * self._ttl, MAX_DELAY)
 

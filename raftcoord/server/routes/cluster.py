@@ -19,8 +19,8 @@ from raftcoord.server.operations.health.access import access_warnings
 from raftcoord.server.operations.health.checks import (
     disk_warnings,
     is_cut_off,
-    problems_of,
     poller_warnings,
+    problems_of,
     saga_warnings,
     tolerated_failures,
     transaction_warnings,

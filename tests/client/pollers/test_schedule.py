@@ -33,7 +33,7 @@ def listing(keys):
 
 
 def started(keys, *, pause=2, concurrency=8, **ownership):
-    schedule = Schedule(pause=pause, timeout=TIMEOUT, concurrency=concurrency)
+    schedule = Schedule(pause=pause, timeout=TIMEOUT, concurrency=concurrency, is_shuffled=False)
     schedule.assign(owned(**ownership))
     schedule.set_keys(listing(keys))
     return schedule
@@ -70,6 +70,20 @@ def test_pause_counts_from_the_end_of_a_round(clock):
 def test_overloaded_worker_serves_its_keys_in_turn(clock):
     rounds = run(started(range(100), pause=0, concurrency=4), clock, 100, lambda key: 1)
     assert [key for _, key in rounds] == 4 * list(range(100))
+
+
+@pytest.mark.parametrize("is_listed_first", [True, False])
+def test_short_lived_workers_reach_different_keys(clock, is_listed_first):
+    """Random orders reach 922 keys, with a standard deviation of 8."""
+    reached = set()
+    for _ in range(5):
+        schedule = Schedule(pause=2, timeout=TIMEOUT, concurrency=8)
+        if is_listed_first:
+            schedule.set_keys(listing(range(1_000)))
+        schedule.assign(owned())
+        schedule.set_keys(listing(range(1_000)))
+        reached.update(key for _, key in run(schedule, clock, 50, lambda key: 1))
+    assert len(reached) > 750
 
 
 def test_hanging_key_delays_no_other(clock):

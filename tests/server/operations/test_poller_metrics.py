@@ -6,10 +6,12 @@ from urllib.parse import quote
 
 import pytest
 
+from raftcoord.server.gateway import handoff_ages
 from raftcoord.server.operations.telemetry import metrics, pollers
 from raftcoord.shared.incremental import Incremental
 from tests.poller_statuses import FAILING, HEALTHY, INVALID, NO_STATUS, UNLISTED
 from tests.server.harness import Harness, in_loop, served
+from tests.server.operations.health_helpers import Clock
 from tests.server.operations.helpers import samples
 
 KINDS = ("failing_keys", "overdue_keys", "failing_listings")
@@ -47,6 +49,59 @@ async def test_faults_are_summed_by_poller_until_the_workers_recover_or_leave() 
         assert await faults(server) == {"": NONE, "tenants": (3, 1, 1)}
 
 
+async def start_worker(server: Harness, ring: str, **meta: Any) -> str:
+    """Add a member to a poller's ring, and return the path of its session."""
+    await server.put(f"/v1/rings/{ring}", {"partitions": 256, "handoff": True})
+    session = (await server.post("/v1/sessions", {"ttl": 600})).json()["id"]
+    await server.put(f"/v1/rings/{ring}/members/{session}", {"session": session, "meta": meta})
+    return f"/v1/sessions/{session}"
+
+
+async def unattended(server: Harness) -> tuple[dict[str, float], list[str]]:
+    """Return the gauge by poller, and the warnings about pollers."""
+    gauge = {
+        dict(labels)["poller"]: count
+        for (name, labels), count in (await samples(server)).items()
+        if name == "raftcoord_pollers_unattended"
+    }
+    cluster = (await server.get("/v1/cluster")).json()
+    assert cluster["problems"] == []
+    return gauge, [text for text in cluster["warnings"] if "poller" in text]
+
+
+@in_loop
+async def test_poller_without_workers_is_reported_until_one_starts_or_it_is_retired(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(handoff_ages, "SLACK", 0)
+    monkeypatch.setattr(metrics, "MAX_NAMED", 1)
+    async with served() as server:
+        clock = Clock(server)
+        sessions = [
+            await start_worker(server, "tenants", poller=HEALTHY),
+            await start_worker(server, "cron", poller=HEALTHY, once=True),
+            await start_worker(server, "no-poller", other=1),
+        ]
+        last = await start_worker(server, "tenants", poller=HEALTHY)
+        for session in sessions:
+            await server.request("DELETE", session)
+        clock.now += 1_000
+        assert await unattended(server) == ({"": 0}, [])
+        await server.request("DELETE", last)
+        clock.now += 299
+        assert await unattended(server) == ({"": 0, "tenants": 1}, [])
+        for number in range(20):  # the node forgets the times of most versions
+            await server.put(f"/v1/rings/busy/members/m{number}", {})
+        await server.request("DELETE", await start_worker(server, "zones", poller=HEALTHY))
+        clock.now += 1
+        gauge, (warning,) = await unattended(server)
+        assert gauge == {"": 1, "tenants": 1}
+        assert "without a worker: 1, such as tenants for 5" in warning
+        await start_worker(server, "tenants", poller=HEALTHY)
+        await server.request("DELETE", "/v1/rings/zones")
+        assert await unattended(server) == ({"": 0}, [])
+
+
 @in_loop
 async def test_invalid_statuses_count_as_absent() -> None:
     async with served() as server:
@@ -71,6 +126,9 @@ async def test_poller_is_named_only_to_a_caller_that_may_read_its_ring() -> None
     async with served() as server:
         for ring in ("shop/tenants", "secret"):
             await publish(server, ring, "a", FAILING)
+        clock = Clock(server)
+        await server.request("DELETE", await start_worker(server, "secret-idle", poller=HEALTHY))
+        clock.now += 300
         begun = await server.post("/v1/access:begin", {"identity": "admin"})
         admin = {"Authorization": f"Bearer {begun.json()['credential']}"}
         rules = [
@@ -83,6 +141,10 @@ async def test_poller_is_named_only_to_a_caller_that_may_read_its_ring() -> None
         monitor = {"Authorization": f"Bearer {made.json()['credential']}"}
         text = (await server.get("/metrics", monitor)).body
         assert b"secret" not in text
+        assert b'raftcoord_pollers_unattended{poller=""} 1.0' in text
+        cluster = (await server.get("/v1/cluster", monitor)).body
+        assert b"pollers-unattended" in cluster
+        assert b"secret-idle" not in cluster
         anonymous = await metrics.render(server.context)
     assert b'{kind="failing_keys",poller="shop/tenants"} 3.0' in text
     assert b'{kind="failing_keys",poller=""} 3.0' in text
