@@ -22,9 +22,10 @@ from raftcoord.machine.sessions import Session
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.health.backlog import poller_status
 from raftcoord.server.operations.telemetry.pollers import plausible_count
-from raftcoord.server.runs.names import FORGETTING, MARKER
+from raftcoord.server.runs.names import FORGETTING
 from raftcoord.server.schemas import workers as schemas
 from raftcoord.shared.incremental import Incremental
+from raftcoord.shared.saga_keys import MARKER
 
 SESSIONS_PER_STEP: Final = 200
 LISTED_RUNS: Final = 20

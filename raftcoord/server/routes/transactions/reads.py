@@ -1,6 +1,7 @@
 """Requests that read transactions."""
 
 import asyncio
+from collections.abc import Iterable
 from functools import partial
 from typing import Annotated, get_args
 
@@ -184,7 +185,7 @@ async def list_transactions(context: AppContext, request: Request, params: _List
             return {"transactions": [*map(view, _of_key(context, params.key))], "next": None}
         # The permission for `prefix` is not enough: "d" also selects all of dtm's transactions.
         is_visible = partial(may_read_transaction, context, request)
-        among = None
+        among: Iterable[int] | None = None
         if params.parts:
             among = context.machine.transactions.stored.with_parts_after(params.after)
         elif problems and params.problem:
