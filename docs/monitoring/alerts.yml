@@ -217,6 +217,14 @@ groups:
           summary: "Nothing keeps the state of {{ $labels.job }} from outgrowing the memory of its nodes."
           what_to_do: "Run `raftcoord budget set --memory SIZE`."
 
+      - alert: RaftcoordKeysForgottenEarly
+        expr: min by (job) (raftcoord_remembered_keys_seconds) < 4 * 86400
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.job }} forgets the keys of sagas' runs within four days, so a late repeat runs again."
+          what_to_do: "Raise both limits with `raftcoord budget set --memory SIZE --transactions SIZE`, or give a `retention` to the sagas whose keys are not repeated."
+
       - alert: RaftcoordTransactionsLost
         expr: max by (job) (raftcoord_transactions{state="lost"}) > 0
         labels: {severity: ticket}

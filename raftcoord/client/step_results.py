@@ -52,6 +52,16 @@ def readable(stored: dict[str, Any], dropped: Collection[str]) -> dict[str, Any]
     return _IncompleteResults(values, causes, dropped)
 
 
+class DeletedResults(dict[str, Any]):
+    """The results of a shrunk transaction: none, with an error that says why."""
+
+    def __missing__(self, name: str) -> NoReturn:
+        raise KeyError(
+            f"the result of {name} is no longer stored, because the transaction has shrunk: check"
+            " its `shrunk` first, or keep results for longer with `retention`"
+        )
+
+
 class _IncompleteResults(dict[str, Any]):
     """Results by participant, whose errors say why one is missing."""
 

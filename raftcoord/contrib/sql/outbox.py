@@ -118,7 +118,7 @@ def saga(
     If the transaction commits, `recover` begins the saga, and does so only once: the key
     prevents a second run after an interrupted attempt.
 
-    The cluster knows that key only for the saga's `retention`. Suppose that an attempt is
+    The relay relies on that key only for the saga's `retention`. Suppose that an attempt is
     interrupted, and the relay next runs more than half that time later. If the cluster does not
     have the saga then, it may have run and been forgotten, so the relay reports the row as
     `rejected`. If you find that the saga ran, delete its row from the outbox. Otherwise set the
@@ -207,7 +207,20 @@ def _run_request(saga: Saga, meta: Any, key: str | None) -> dict[str, Any]:
     options: dict[str, Any] = {"timeout": new.timeout, "retention": _RETENTION}
     options |= {name: value for name, value in new.options.items() if value is not None}
     full_key = fields.name("key", options.pop("key"))
-    return _saga_request(new.urls, meta, options) | {"key": full_key}
+    request = _saga_request(new.urls, meta, options) | {"key": full_key}
+    if asks_to_remember(request) and not new.remember:
+        request["retention"] += 0.001
+    return request
+
+
+def asks_to_remember(request: Mapping[str, Any]) -> bool:
+    """Return whether the cluster is to remember the key of the run with these stored arguments.
+
+    A relay of 0.8.0 rejects a further argument, and needs a `retention`. So exactly the default
+    stands for `remember`, and a run that has that retention without it gets a millisecond more.
+    This also covers the rows that 0.8.0 has written, which do not say who chose their key.
+    """
+    return bool(request["retention"] == _RETENTION)
 
 
 def _saga_request(urls: Any, meta: Any, options: dict[str, Any]) -> dict[str, Any]:

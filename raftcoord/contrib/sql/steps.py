@@ -166,8 +166,8 @@ def _identify(message: object) -> Barrier:
 def step(connection: Any, message: Message) -> Iterator[Step]:
     """Run the block in a database transaction that applies the request exactly once.
 
-    If you repeat a saga's `key` after its `retention`, that begins a new saga, whose steps do their
-    work again.
+    If you repeat a saga's `key` after the cluster has forgotten it, that begins a new saga, whose
+    steps do their work again.
 
     If the block raises, nothing is recorded, and a retry runs it again. If the request needs no
     work, all flags are false, and any changes of the block are rolled back. Every isolation level

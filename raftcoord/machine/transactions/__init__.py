@@ -8,6 +8,7 @@
 - `callbacks`, `failures`: delivery state of those requests, and of participants without a URL.
 - `records`, `table`, `progress`, `owners`: stored records and their indexes.
 - `finished`: the packed form of finished transactions, and shrinking.
+- `remembered`: the keys that outlast their transactions by 35 days.
 - `dtm`, `dtm_plan`: the commands and branches of dtm's clients.
 - `events`: their events for watchers.
 - `guards`: conditions for a commit.

@@ -1,7 +1,8 @@
 """Finished transactions: those that need no more requests. They are packed from level 4 on.
 
 Each is one row of MessagePack until its retention ends. Shrinking it replaces the details by what
-prevents a second run: the decision, and digests of the request.
+prevents a second run: the decision, and digests of the request. A transaction with
+`remember` shrinks after the default retention, and moves to `remembered`.
 """
 
 from collections.abc import Callable, Iterator
@@ -13,7 +14,8 @@ from typing import Any, Final
 from msgspec import Raw, msgpack
 from msgspec.structs import replace
 
-from raftcoord.commands import Ask, BeginTransaction, CallbackOptions, Meta, Vote
+from raftcoord.commands import Ask, BeginTransaction, CallbackOptions, Meta, TransactionBounds, Vote
+from raftcoord.machine.budget import Budget
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.expiries import Expiries
@@ -22,7 +24,8 @@ from raftcoord.machine.transactions.attempts import History
 from raftcoord.machine.transactions.dtm_plan import DtmPlan
 from raftcoord.machine.transactions.options import public
 from raftcoord.machine.transactions.owners import ACCOUNT
-from raftcoord.machine.transactions.records import Named, Progress, Transaction
+from raftcoord.machine.transactions.records import Named, Participant, Progress, Transaction
+from raftcoord.machine.transactions.remembered import Remembered, RememberedKeys
 
 ROW_BYTES: Final = 190
 """Bytes charged for a row's objects and index entries, including those of a key."""
@@ -101,14 +104,17 @@ def _unpack_whole(packed: bytes) -> Details:
 
 
 class FinishedTable:
-    """The finished transactions, whole and shrunk.
+    """The finished transactions, whole, shrunk and remembered. Its length omits the last kind.
 
     Args:
         collect: called with an id after its retention.
     """
 
-    def __init__(self, store: Store, deadlines: Deadlines, collect: Callable[[int], None]) -> None:
+    def __init__(
+        self, store: Store, deadlines: Deadlines, budget: Budget, collect: Callable[[int], None]
+    ) -> None:
         self._store = store
+        self._collect = collect
         cost = Cost(ACCOUNT, ROW_BYTES, lambda _, row: row.owner)
         self.whole: PackedTable[int, Row] = PackedTable(
             store, "finished", int, Row, survives_restore="committed", ordered=True, cost=cost
@@ -121,10 +127,11 @@ class FinishedTable:
             deadlines,
             "transaction-ends",
             int,
-            collect,
+            self._expire,
             account=ACCOUNT,
             survives_restore="committed",
         )
+        self.remembered = RememberedKeys(store, deadlines, budget, collect)
 
     def __len__(self) -> int:
         return len(self.whole) + len(self.shrunk)
@@ -132,18 +139,20 @@ class FinishedTable:
     def size(self, number: int) -> int:
         """Return the length of a transaction's row, or 0 if it has none."""
         packed: Any = self.whole.rows.get(number) or self.shrunk.rows.get(number)
-        return len(packed or b"")
+        return len(packed or self.remembered.table.rows.get(number) or b"")
 
     def get(self, number: int) -> Details | None:
         """Return a transaction, or None. A shrunk one has only a record, which `is_bare`."""
         packed: Any = self.whole.rows.get(number)
         if packed is not None:
             return _unpack_whole(packed)
-        if (row := self.shrunk.get(number)) is None:
+        if (row := self._bare_row(number)) is None:
             return None
         left = _remains(row.body)
+        # Without this, a program that only checks `refused_by` would take an abort for a success.
+        refused_by = row.refused_by if isinstance(row, Remembered) else None
         bare = Transaction(
-            participants=(),
+            participants=() if refused_by is None else (Participant(refused_by, "abort", True),),
             decide="on_request",
             session=None,
             meta=left.meta,
@@ -156,9 +165,12 @@ class FinishedTable:
             replace(bare, reason=left.reason, forget_at=row.forget_at, mark=True, key=row.key)
         )
 
+    def _bare_row(self, number: int) -> Row | Remembered | None:
+        return self.shrunk.get(number) or self.remembered.table.get(number)
+
     def compare(self, number: int, command: BeginTransaction) -> dict[str, bool]:
         """Return which parts of a command match a shrunk transaction; nothing for any other."""
-        row = self.shrunk.get(number)
+        row = self._bare_row(number)
         if row is None:
             return {}
         first = _remains(row.body).request
@@ -172,15 +184,31 @@ class FinishedTable:
 
     def named(self) -> Iterator[Iterator[tuple[str | None, int]]]:
         """Yield the caller-defined key and the id of each transaction, in batches."""
-        for table in (self.whole, self.shrunk):
+        for table in (self.whole, self.shrunk, self.remembered.table):
             for numbers, rows in table.scan():
                 yield zip([row.key for row in rows], numbers, strict=True)
 
     def add(self, number: int, owner: str, details: Details) -> None:
         """Store a transaction that has just finished."""
-        assert details.record.forget_at is not None
+        due = details.record.forget_at
+        assert due is not None
+        if details.record.retention == TransactionBounds.REMEMBERED:
+            due -= TransactionBounds.REMEMBERED - TransactionBounds.RETENTION
         self._put(number, owner, details.without_secrets())
-        self._expiries.add(number, details.record.forget_at)
+        self._expiries.add(number, due)
+
+    def _expire(self, number: int) -> None:
+        """Collect a transaction. If its retention goes on, remember its key instead."""
+        details = self.get(number)
+        record = None if details is None else details.record
+        if record is None or record.forget_at is None or record.forget_at <= self._store.clock:
+            self._collect(number)
+            return
+        self.shrink(number)
+        row = self.shrunk[number]
+        self._store.delete(self.shrunk, number, row)
+        refused_by = next((one.name for one in record.participants if one.vote == "abort"), None)
+        self.remembered.add(number, Remembered(row.key, record.forget_at, row.body, refused_by))
 
     def update(self, number: int, **changes: Any) -> None:
         """Replace fields in the `Details` of a whole transaction."""
@@ -215,8 +243,11 @@ class FinishedTable:
             self.shrink(number)
 
     def delete(self, number: int) -> None:
-        """Delete a transaction, whole or shrunk."""
-        self._store.delete(self.whole if self.whole.rows.get(number) else self.shrunk, number)
+        """Delete a transaction of any of the three kinds."""
+        if self.remembered.table.rows.get(number):
+            self.remembered.delete(number)
+        else:
+            self._store.delete(self.whole if self.whole.rows.get(number) else self.shrunk, number)
 
 
 def _digest(value: Any) -> bytes:

@@ -173,6 +173,7 @@ export default {
   "problem.connection-limit": "{node} 已达到 {count} 个连接的上限，正在拒绝新连接：请关闭不用的连接，或提高 limits.connections 和打开文件数上限（ulimit -n）",
   "problem.share-nearly-full": "身份 {identity} 已占用其在上限 `{limit}` 下可用空间的 {percent}%，达到 {limit_percent}% 后可能被拒绝：请查明它为何需要这么多，或用 `raftcoord budget set --{limit} SIZE` 提高上限",
   "problem.share-full": "身份 {identity} 已用尽其在 {node} 上 {setting} 的份额，无法再获得更多：请查明它为何需要这么多，或提高该上限",
+  "problem.keys-forgotten-early": "Saga 运行的键只能保留 {seconds}，更晚的重复请求会再次运行：这些键已占满 {limit_mib} MiB；请用 `raftcoord budget set --memory SIZE --transactions SIZE` 同时提高两个上限，或为键不会重复的 Saga 设置 `retention`",
   "problem.run-ages-unknown": "{count} 个 Saga 可能已停滞而未被发现；{node} 不知道它们上次推进的时间，因此从快照起计时：请查询其他节点，或在 health.max_step_age 之后再检查",
   "problem.transaction-ages-unknown": "可能有事务停留在 {state} 状态过久而未被发现；{node} 不知道它何时进入该状态，因此从快照起计时：请查看 `raftcoord tx ls --state {state}`，或在 health.max_transaction_age 之后再检查",
   "problem.processor-short": "{node} 的处理器时间不足，只得到一个核心的 {percent} %；这也可能导致同步变慢和重新选举：请降低其负载，或为它提供更多处理器时间",

@@ -211,6 +211,12 @@ WARNINGS: Final = {
         " when, so it counts from a snapshot: see `raftcoord tx ls --state {state}`, or check again"
         " after health.max_transaction_age"
     ),
+    "keys-forgotten-early": (
+        "the keys of sagas' runs are remembered for only {seconds}, so a later repeat runs again:"
+        " they fill their {limit_mib} MiB; to enlarge that, raise both limits with `raftcoord"
+        " budget set --memory SIZE --transactions SIZE`, or give a `retention` to the sagas whose"
+        " keys are not repeated"
+    ),
     "processor-short": (
         "{node} is short of processor time, and gets {percent} % of a core; that can also cause"
         " slow syncs and elections: reduce its load, or give it more processor time"

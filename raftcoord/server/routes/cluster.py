@@ -20,6 +20,7 @@ from raftcoord.server.operations.health.checks import (
     disk_warnings,
     is_cut_off,
     problems_of,
+    key_warnings,
     saga_warnings,
     tolerated_failures,
     transaction_warnings,
@@ -52,6 +53,7 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
     status = context.status()
     warnings = access_warnings(context.auth, context.machine) + warnings_of(context.machine)
     warnings += saga_warnings(backlog.runs, status.id)
+    warnings += key_warnings(context.machine)
     warnings += transaction_warnings(context, status.id)
     view: schemas.Cluster = {
         "cluster": status.cluster,

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from math import inf
-from typing import Protocol
+from typing import Final, Protocol
 
 from raftcoord.commands import BudgetBounds, Need
 from raftcoord.consensus.rules.slow_disks import delays_elections, majority_sync
@@ -30,6 +30,9 @@ from raftcoord.server.operations.health.shares import HIDDEN, full_shares, may_n
 from raftcoord.server.operations.health_problems import HealthProblem
 from raftcoord.server.operations.leader.members import members_of
 from raftcoord.shared.kinds import Kind
+
+MIN_KEY_REACH: Final = 4 * 86_400
+"""Seconds. Payment services repeat a webhook for up to three days."""
 
 MayRead = Callable[[Kind, str], bool]
 """Returns whether the caller may read the resources of a kind with a name ("" for all)."""
@@ -85,6 +88,15 @@ def warnings_of(machine: Machine) -> list[HealthProblem]:
     if machine.budget.is_chosen:
         return []
     return [HealthProblem("no-budget")]
+
+
+def key_warnings(machine: Machine) -> list[HealthProblem]:
+    """Return a warning if the remembered keys of runs no longer outlast a webhook's repeats."""
+    keys = machine.transactions.stored.finished.remembered
+    seconds = keys.reach() / 1000
+    if seconds >= MIN_KEY_REACH:
+        return []
+    return [HealthProblem("keys-forgotten-early", seconds=seconds, limit_mib=keys.limit >> 20)]
 
 
 def disk_warnings(status: NodeStatus) -> list[HealthProblem]:
