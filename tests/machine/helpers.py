@@ -91,6 +91,8 @@ def check_indexes(machine: Machine) -> None:
         assert list(index.order.after(None)) == sorted(there)
     assert copy.transactions.progress.bytes == machine.transactions.progress.bytes
     assert copy.transactions.bytes == machine.transactions.bytes
+    remembered = machine.transactions.stored.finished.remembered
+    assert copy.transactions.stored.finished.remembered.size == remembered.size
     assert copy.transactions.stored.keys == machine.transactions.stored.keys
     for number, name in machine.transactions.callbacks.table.rows:
         participants = machine.transactions.table.rows[number].participants

@@ -45,9 +45,31 @@ def test_a_key_finds_the_run_of_other_steps_but_not_of_other_data(
     found = [(part.outcome, part.transaction) for part in sql.recover(raftcoord_client, db)]
     assert found == [("duplicate", first.id), ("rejected", 0)]
     Order("xb").work(raftcoord_client, once=True)
-    raftcoord_cluster.advance(7_200)  # the key is free again
+    raftcoord_cluster.advance(36 * 86_400)  # the key is free again
     database.do("update raftcoord_outbox set due = at")
     assert [part.outcome for part in sql.recover(raftcoord_client, db)] == ["rejected"]
+
+
+@on("postgres", "sqlite")
+def test_only_a_callers_key_without_a_retention_outlasts_the_hour(
+    database, raftcoord_client, raftcoord_cluster
+):
+    client, db = raftcoord_client, database.connect()
+    order, brief = Order(), Order(options={"retention": 3_600})
+
+    def relay():
+        sql.saga(db, order, meta={"price": 1.5, "items": [{"b": 1, "a": 2}]}, key="named")
+        sql.saga(db, brief, key="brief")
+        generated = sql.saga(db, order)
+        db.commit()
+        return generated, [part.outcome for part in sql.recover(client, db)]
+
+    generated, _ = relay()
+    order.work(client, once=True)
+    raftcoord_cluster.advance(7_200)
+    assert order.get(client, generated) is None
+    assert relay()[1] == ["duplicate", "sent", "sent"]
+    assert order.run(client, {"items": [{"a": 2, "b": 1}], "price": 1.5}, key="named").shrunk
 
 
 @on("sqlite")
