@@ -96,8 +96,7 @@ def check_indexes(machine: Machine) -> None:
     assert all(map(machine.runs.unfinished, stored.windows.table.rows))
     assert copy.transactions.progress.bytes == machine.transactions.progress.bytes
     assert copy.transactions.bytes == machine.transactions.bytes
-    remembered = machine.transactions.stored.finished.remembered
-    assert copy.transactions.stored.finished.remembered.size == remembered.size
+    assert copy.transactions.remembered.size == machine.transactions.remembered.size
     assert copy.transactions.stored.keys == machine.transactions.stored.keys
     for number, name in machine.transactions.callbacks.table.rows:
         participants = machine.transactions.table.rows[number].participants

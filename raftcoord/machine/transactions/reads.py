@@ -32,6 +32,7 @@ class TransactionReads:
         self.stored = stored
         self.table, self.lost = stored.table, stored.lost
         self.callbacks, self.progress = stored.callbacks, stored.progress
+        self.remembered = stored.finished.remembered
         self.count, self.count_of = stored.count, stored.count_of
         self.listed, self.after = stored.listed, stored.after
 

@@ -103,7 +103,10 @@ class Transaction(Record, frozen=True):
 
     @property
     def is_bare(self) -> bool:
-        """Whether its participants are no longer known, because it is `forgotten` or `shrunk`."""
+        """Whether its participants are no longer known, because it is `forgotten` or `shrunk`.
+
+        A remembered one still lists the participant that refused.
+        """
         return self.mark
 
     @property

@@ -266,6 +266,7 @@ class TransactionTable:
         yield from self.with_parts.load_incrementally(with_parts)
         self.with_parts.rows = self.lists["committed"].rows
         yield from self.windows.rebuild(self.table)
+        yield from self.finished.remembered.rebuild()
         for keys in self.finished.named():
             for key, number in keys:
                 self._index_key(key, number)

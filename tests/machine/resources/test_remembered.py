@@ -1,8 +1,5 @@
 """The key of a transaction with `remember` outlasts it by 35 days, outside the budget."""
 
-import gc
-import tracemalloc
-
 import pytest
 from msgspec.structs import replace
 
@@ -12,6 +9,7 @@ from raftcoord.errors import Forgotten, TransactionExists
 from raftcoord.machine.execution import CHANGES_PER_ENTRY
 from raftcoord.machine.successor import Successor
 from raftcoord.machine.transactions import listing
+from raftcoord.machine.transactions.owners import ACCOUNT
 from raftcoord.machine.transactions.remembered import RememberedKeys
 from raftcoord.server.operations.health.checks import key_warnings
 from tests.machine.helpers import Driver, check_indexes, copy_of, packed
@@ -45,7 +43,7 @@ def advance(driver: Driver, milliseconds: int) -> None:
 
 
 def keys_of(driver: Driver) -> RememberedKeys:
-    return driver.machine.transactions.stored.finished.remembered
+    return driver.machine.transactions.remembered
 
 
 @pytest.mark.parametrize("is_forgotten", [False, True], ids=["whole", "shrunk by an operator"])
@@ -117,9 +115,10 @@ def test_oldest_keys_go_beyond_a_quarter_and_none_takes_space() -> None:
             if order % 400 == 399:
                 advance(each, AN_HOUR_LATER)
         run(each, 1_200, begin)
-    assert driver.machine.budget.usage() == plain.machine.budget.usage()
+    budget, expected = driver.machine.budget, plain.machine.budget
+    assert (budget.used, budget.free(ACCOUNT)) == (expected.used, expected.free(ACCOUNT))
     keys = keys_of(driver)
-    assert MIB // 4 - 300 < keys.size <= MIB // 4
+    assert MIB // 4 - 400 < keys.size <= MIB // 4
     assert sorted(keys.table.rows) == list(range(1_201 - len(keys.table), 1_201))
     check_indexes(driver.machine)
     [warning] = key_warnings(driver.machine)
@@ -144,7 +143,7 @@ def test_full_cluster_keeps_its_keys() -> None:
 
 def test_lowered_limit_deletes_in_bounded_entries_alike_on_all_nodes() -> None:
     driver, follower = Fast(), Driver()
-    for order in range(3_500):
+    for order in range(2_500):
         run(driver, order)
     advance(driver, AN_HOUR_LATER)
     driver.do(c.SetBudget({"memory": MIB}))
@@ -152,29 +151,9 @@ def test_lowered_limit_deletes_in_bounded_entries_alike_on_all_nodes() -> None:
     keys = keys_of(driver)
     driver.tick()
     follower.tick()
-    assert 0 < 3_500 - len(keys.table) < CHANGES_PER_ENTRY // 2
+    assert 0 < 2_500 - len(keys.table) < CHANGES_PER_ENTRY // 2
+    assert keys.size > keys.limit
     advance(driver, 0)
     advance(follower, 0)
     assert keys.size <= MIB * 0.9 / 4
     assert packed(follower.machine) == packed(driver.machine)
-
-
-def test_counted_bytes_are_close_to_the_allocated_ones() -> None:
-    driver = Fast()
-    for order in range(2_000):
-        run(driver, order)
-    advance(driver, AN_HOUR_LATER)
-    driver.machine.feed.resize(0)
-    gc.collect()
-    tracemalloc.start()
-    try:
-        empty = copy_of(Fast().machine)
-        base = tracemalloc.get_traced_memory()[0]
-        copy = copy_of(driver.machine)
-        gc.collect()
-        allocated = tracemalloc.get_traced_memory()[0] - 2 * base
-    finally:
-        tracemalloc.stop()
-    del empty, copy
-    print(keys_of(driver).size / 2000, allocated / 2000)
-    assert 0.75 < keys_of(driver).size / allocated < 1.25

@@ -92,7 +92,7 @@ def warnings_of(machine: Machine) -> list[HealthProblem]:
 
 def key_warnings(machine: Machine) -> list[HealthProblem]:
     """Return a warning if the remembered keys of runs no longer outlast a webhook's repeats."""
-    keys = machine.transactions.stored.finished.remembered
+    keys = machine.transactions.remembered
     seconds = keys.reach() / 1000
     if seconds >= MIN_KEY_REACH:
         return []

@@ -159,7 +159,7 @@ class MemoryLimit:
         if limit is None or (is_bounded and not self.warnings()):
             return []
         used = machine.budget.used + self._above_default_history(machine.key_store.history.size)
-        used += machine.transactions.stored.finished.remembered.size
+        used += machine.transactions.remembered.size
         # The formula's fixed part provides for load. An idle node runs with less, so it leaves
         # some space even under a lower limit.
         space = max(limit.usable - memory_needed(0), limit.size // 4)
