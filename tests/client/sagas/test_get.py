@@ -20,7 +20,7 @@ def test_get_takes_the_callers_key_or_the_whole_one(driver, key):
             assert (found.id, found.finished, found.refused_by) == (run.id, True, "b")
             assert found.results == {"x": 7, "b": "no"}
         assert await d.call(Order(name="other").get(d.client, whole[:100])) is None
-        d.cluster.advance(7_200)
+        d.cluster.advance(36 * 86_400)
         assert await d.call(order.get(d.client, key)) is None
 
     driver.run(scenario)

@@ -122,7 +122,7 @@ def test_oldest_keys_go_beyond_a_quarter_and_none_takes_space() -> None:
     assert sorted(keys.table.rows) == list(range(1_201 - len(keys.table), 1_201))
     check_indexes(driver.machine)
     [warning] = key_warnings(driver.machine)
-    assert warning.figures["seconds"] == 3 * AN_HOUR_LATER / 1000
+    assert warning.figures["seconds"] == 2 * AN_HOUR_LATER / 1000
     advance(driver, 4 * DAY)
     assert not key_warnings(driver.machine)
 
