@@ -28,8 +28,8 @@ from raftcoord.machine.transactions.owners import ACCOUNT
 
 SPACE_DIVISOR: Final = 4
 ROW_BYTES: Final = 240
-"""Bytes counted for a row's objects and index entries, in addition to its MessagePack. With a key of
-40 characters that makes 330; CPython allocated 314 to 362."""
+"""Bytes counted for a row's objects and index entries, in addition to its MessagePack. With a key
+of 40 characters that makes 330; CPython allocated 314 to 362."""
 _LARGEST_ROW: Final = 1_024
 """Bytes. A key and a participant's name have at most 256 each."""
 _NAME: Final = "remembered"

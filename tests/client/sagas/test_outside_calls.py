@@ -38,7 +38,7 @@ def test_key_that_begins_a_second_run_gives_new_keys(cluster, client):
     order = Order("x", x=[seen.append] * 2)
     for _ in range(2):
         order.run(client, key="1")
-        cluster.advance(7_200)
+        cluster.advance(36 * 86_400)
     assert seen[0].idempotency_key != seen[1].idempotency_key
 
 
