@@ -23,6 +23,11 @@ async def test_queued_is_ignored_during_an_upgrade(cluster: Cluster) -> None:
     assert (view["expires_in"], "queued" in view) == (1, False)
 
 
+@in_cluster(level=9)
+async def test_remember_is_ignored_during_an_upgrade(cluster: Cluster) -> None:
+    assert (await cluster.post("/v1/runs", RUN | {"remember": True}))["state"] == "open"
+
+
 @in_cluster()
 async def test_list_with_parts_omits_runs_that_wait_for_a_hook(cluster: Cluster) -> None:
     await cluster.begin(participants=["a", f"{ON_COMMIT}ship"])
