@@ -139,7 +139,8 @@ class FinishedTable:
     def size(self, number: int) -> int:
         """Return the length of a transaction's row, or 0 if it has none."""
         packed: Any = self.whole.rows.get(number) or self.shrunk.rows.get(number)
-        return len(packed or self.remembered.table.rows.get(number) or b"")
+        packed = packed or self.remembered.table.rows.get(number)
+        return len(packed or b"")
 
     def get(self, number: int) -> Details | None:
         """Return a transaction, or None. A shrunk one has only a record, which `is_bare`."""

@@ -13,6 +13,7 @@ from raftcoord.consensus.settings import MemberAddress
 from raftcoord.consensus.status import PeerStatus
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
+from raftcoord.machine.transactions.remembered import RememberedKeys
 from raftcoord.server.connections.admission import Admission
 from raftcoord.server.flow.standbys import Standbys
 from raftcoord.server.operations.health import processor
@@ -66,6 +67,7 @@ def test_a_check_can_report_each_declared_problem(
     every_damage_problem()
     problems(status(foreign=("n3",), too_old=("n2",)), [])
     every_certificate_problem(tmp_path)
+    monkeypatch.setattr(RememberedKeys, "reach", lambda _: 0)
     for every in (
         every_state_problem,
         every_memory_problem,
