@@ -25,7 +25,8 @@ async def test_queued_is_ignored_during_an_upgrade(cluster: Cluster) -> None:
 
 @in_cluster(level=9)
 async def test_remember_is_ignored_during_an_upgrade(cluster: Cluster) -> None:
-    assert (await cluster.post("/v1/runs", RUN | {"remember": True}))["state"] == "open"
+    number = (await cluster.post("/v1/runs", RUN | {"remember": True}))["id"]
+    assert cluster.machine.transactions.table[number].retention == 3_600_000
 
 
 @in_cluster()
