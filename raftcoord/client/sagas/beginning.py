@@ -1,9 +1,11 @@
 """The begin of a run."""
 
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any, NamedTuple
 
 from raftcoord.client.options import TrackedOptions
+from raftcoord.client.sagas.previous_release import post_with
 from raftcoord.client.transactions import begin_tracked, post_begin
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.stream import Response
@@ -11,11 +13,16 @@ from raftcoord.errors import MethodNotAllowed, NotFound, UpgradeUnfinished
 
 
 class NewRun(NamedTuple):
-    """The arguments with which a run begins, as for `Client.saga`."""
+    """The arguments with which a run begins, as for `Client.saga`.
+
+    Attributes:
+        remember: its caller has chosen its key and no retention, so the key is to last 35 days.
+    """
 
     urls: dict[str, None]
     timeout: float
     options: TrackedOptions
+    remember: bool = False
 
 
 def begin_run(
@@ -26,6 +33,7 @@ def begin_run(
     Args:
         for_workers: the caller does not execute the run, so a worker may take it at once.
     """
+    new_fields = {"remember": True} if new.remember else {}
     return begin_tracked(
         connection,
         new.urls,
@@ -33,7 +41,7 @@ def begin_run(
         "in_order",
         new.timeout,
         any_participants=True,
-        post=_post_for_workers if for_workers else post_begin,
+        post=partial(post_with, new_fields, _post_for_workers if for_workers else post_begin),
     )
 
 

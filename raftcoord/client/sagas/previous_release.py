@@ -1,4 +1,4 @@
-"""The next functions of a run, for a process that meets a node of 0.8.0.
+"""The begin and the next functions of a run, for a process that meets a node of 0.8.0.
 
 Such a node sends no `calls`. Nodes are upgraded before workers, but they can also be rolled back,
 and a worker that stopped then would let its runs time out. The node's `step` and `next_in` are
@@ -9,12 +9,29 @@ Each response is judged by itself, so the process notices an upgraded node at on
 
 import logging
 from functools import cache
+from typing import Any
 
 from raftcoord.client.sagas.backoff import View
+from raftcoord.client.transactions import Post
+from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.client.transport.stream import Response
+from raftcoord.errors import Malformed
 from raftcoord.shared.results import Call
 from raftcoord.shared.saga_hooks import is_hook_of
 
 _log = logging.getLogger("raftcoord.sagas")
+
+
+async def post_with(
+    new_fields: dict[str, Any], post: Post, connection: ClusterConnection, body: dict[str, Any]
+) -> Response:
+    """Send a begin with fields that a node of 0.8.0 rejects. If it does, repeat it without them."""
+    try:
+        return await post(connection, body | new_fields)
+    except Malformed as error:
+        if error.fields.get("field") not in new_fields:
+            raise
+    return await post(connection, body)
 
 
 def calls_in(view: View) -> list[Call]:

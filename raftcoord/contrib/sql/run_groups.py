@@ -25,6 +25,7 @@ from raftcoord.client import Client, Misused, extensions
 from raftcoord.client.sagas.beginning import NewRun, begin_run
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.contrib.sql.operations.records import BATCH, ClaimedRow
+from raftcoord.contrib.sql.outbox import asks_to_remember
 from raftcoord.errors import Malformed, OutcomeUnknown, RaftcoordError
 
 GROUP: Final = BATCH // 4
@@ -97,8 +98,11 @@ async def _begin_all(connection: ClusterConnection, attempts: Sequence[Attempt])
 async def _begin(connection: ClusterConnection, attempt: Attempt) -> None:
     request = attempt.unsent.request
     options: Any = {name: request[name] for name in request.keys() - {"urls", "timeout"}}
+    if remember := asks_to_remember(request):
+        del options["retention"]
+    new = NewRun(request["urls"], request["timeout"], options, remember=remember)
     try:
-        beginning = begin_run(connection, NewRun(request["urls"], request["timeout"], options))
+        beginning = begin_run(connection, new)
     except RaftcoordError as error:
         attempt.error = error
         return

@@ -59,7 +59,7 @@ class Reports(Resource):
         """Record a note, and return whether it is current. An obsolete one is only history."""
         number, name = note.id, note.participant
         record = self._transactions.stored.get(number)
-        if record is None or name not in record.names():
+        if record is None or record.is_bare or name not in record.names():
             return False
         if note.reports and (note.voting or record.decision) and self._has_room(number, name):
             self._add(number, name, None if note.voting else record.decision, *note.reports)

@@ -14,6 +14,7 @@ from typing import Any, Literal
 from msgspec.structs import replace
 
 from raftcoord.commands import BUDGETED, TransactionState
+from raftcoord.machine.budget import Budget
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
 from raftcoord.machine.store.rows import Rows
@@ -51,7 +52,9 @@ class TransactionTable:
         lost: first id → range of ids with unknown outcomes.
     """
 
-    def __init__(self, store: Store, deadlines: Deadlines, collect: Callable[[int], None]) -> None:
+    def __init__(
+        self, store: Store, deadlines: Deadlines, budget: Budget, collect: Callable[[int], None]
+    ) -> None:
         self._store = store
         self.owners = owners = Owners(store)
         cost = owners.cost(450, attrgetter("meta"), Transaction.object_bytes)
@@ -82,7 +85,7 @@ class TransactionTable:
         self._ranges: list[int] = []
         self.callbacks = Callbacks(store, owners)
         self.progress = ProgressTable(store, owners)
-        self.finished = FinishedTable(store, deadlines, collect)
+        self.finished = FinishedTable(store, deadlines, budget, collect)
         self.windows = Windows(store, owners)
 
     def get(self, number: int) -> Transaction | None:
@@ -263,6 +266,7 @@ class TransactionTable:
         yield from self.with_parts.load_incrementally(with_parts)
         self.with_parts.rows = self.lists["committed"].rows
         yield from self.windows.rebuild(self.table)
+        yield from self.finished.remembered.rebuild()
         for keys in self.finished.named():
             for key, number in keys:
                 self._index_key(key, number)
