@@ -103,7 +103,10 @@ class Transaction(Record, frozen=True):
 
     @property
     def is_bare(self) -> bool:
-        """Whether its participants are no longer known, because it is `forgotten` or `shrunk`."""
+        """Whether its participants are no longer known, because it is `forgotten` or `shrunk`.
+
+        A remembered one still lists the participant that refused.
+        """
         return self.mark
 
     @property
@@ -199,6 +202,8 @@ def new_transaction(command: BeginTransaction, time: int) -> Transaction:
     retention = TransactionBounds.RETENTION if command.retention is None else command.retention
     if not 0 < retention <= TransactionBounds.RETENTION_MAX:
         raise refuse(Malformed, field="retention", reason="retention")
+    if command.remember and command.retention is None:
+        retention = TransactionBounds.REMEMBERED
     for name in (*command.votes, *command.callbacks):
         if name not in names:
             raise refuse(UnknownParticipant, participant=name, reason="begin")

@@ -19,6 +19,7 @@ from raftcoord.server.operations.health.access import access_warnings
 from raftcoord.server.operations.health.checks import (
     disk_warnings,
     is_cut_off,
+    key_warnings,
     poller_warnings,
     problems_of,
     saga_warnings,
@@ -54,6 +55,7 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
     warnings = access_warnings(context.auth, context.machine) + warnings_of(context.machine)
     warnings += saga_warnings(backlog.runs, status.id)
     warnings += poller_warnings(context.machine, backlog, request.caller.identity)
+    warnings += key_warnings(context.machine)
     warnings += transaction_warnings(context, status.id)
     view: schemas.Cluster = {
         "cluster": status.cluster,

@@ -33,6 +33,8 @@ from raftcoord.shared.kinds import Kind
 
 MAX_POLLER_GAP: Final = 300.0
 """Seconds for which a poller may have no worker, as in the alert `RaftcoordPollerUnattended`."""
+MIN_KEY_REACH: Final = 4 * 86_400
+"""Seconds. Payment services repeat a webhook for up to three days."""
 
 MayRead = Callable[[Kind, str], bool]
 """Returns whether the caller may read the resources of a kind with a name ("" for all)."""
@@ -90,6 +92,15 @@ def warnings_of(machine: Machine) -> list[HealthProblem]:
     if machine.budget.is_chosen:
         return []
     return [HealthProblem("no-budget")]
+
+
+def key_warnings(machine: Machine) -> list[HealthProblem]:
+    """Return a warning if the remembered keys of runs no longer outlast a webhook's repeats."""
+    keys = machine.transactions.remembered
+    seconds = keys.reach() / 1000
+    if seconds >= MIN_KEY_REACH:
+        return []
+    return [HealthProblem("keys-forgotten-early", seconds=seconds, limit_mib=keys.limit >> 20)]
 
 
 def disk_warnings(status: NodeStatus) -> list[HealthProblem]:
