@@ -54,7 +54,7 @@ async def get_cluster(context: AppContext, request: Request) -> Response:
     status = context.status()
     warnings = access_warnings(context.auth, context.machine) + warnings_of(context.machine)
     warnings += saga_warnings(backlog.runs, status.id)
-    warnings += poller_warnings(context.machine, backlog, request.caller.identity)
+    warnings += poller_warnings(context.machine, backlog.pollers, request.caller.identity)
     warnings += key_warnings(context.machine)
     warnings += transaction_warnings(context, status.id)
     view: schemas.Cluster = {

@@ -17,7 +17,8 @@ from raftcoord.machine.transactions.remembered import RememberedKeys
 from raftcoord.server.connections.admission import Admission
 from raftcoord.server.flow.standbys import Standbys
 from raftcoord.server.operations.health import processor
-from raftcoord.server.operations.health.checks import disk_warnings, problems
+from raftcoord.server.operations.health.backlog import IdlePoller
+from raftcoord.server.operations.health.checks import disk_warnings, poller_warnings, problems
 from raftcoord.server.operations.health.processor import ProcessorMonitor, Usage
 from raftcoord.server.operations.health.shares import FullShare
 from raftcoord.server.operations.health_problems import TEMPLATES, HealthProblem
@@ -66,6 +67,7 @@ def test_a_check_can_report_each_declared_problem(
     every_disk_problem()
     every_damage_problem()
     problems(status(foreign=("n3",), too_old=("n2",)), [])
+    poller_warnings(Machine(), [IdlePoller("tenants", 300)], None)
     every_certificate_problem(tmp_path)
     monkeypatch.setattr(RememberedKeys, "reach", lambda _: 0)
     for every in (

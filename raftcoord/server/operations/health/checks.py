@@ -16,7 +16,13 @@ from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.health.access import credential_expiries
-from raftcoord.server.operations.health.backlog import Backlog, Failures, Handoffs, backup_age
+from raftcoord.server.operations.health.backlog import (
+    Backlog,
+    Failures,
+    Handoffs,
+    IdlePoller,
+    backup_age,
+)
 from raftcoord.server.operations.health.capacity import (
     NEARLY_FULL,
     Capacity,
@@ -118,9 +124,11 @@ def saga_warnings(runs: StalledRuns, node: str) -> list[HealthProblem]:
     return [HealthProblem("run-ages-unknown", node=node, count=runs.uncertain)]
 
 
-def poller_warnings(machine: Machine, backlog: Backlog, caller: str | None) -> list[HealthProblem]:
+def poller_warnings(
+    machine: Machine, pollers: list[IdlePoller], caller: str | None
+) -> list[HealthProblem]:
     """Return a warning if pollers have had no worker for longer than a restart takes."""
-    idle = [poller for poller in backlog.pollers if poller.seconds >= MAX_POLLER_GAP]
+    idle = [poller for poller in pollers if poller.seconds >= MAX_POLLER_GAP]
     if not idle:
         return []
     ring, seconds = idle[0]
