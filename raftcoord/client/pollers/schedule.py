@@ -319,6 +319,11 @@ class Schedule:
                     return turn
             return None
 
+    def failing(self, limit: int) -> list[str]:
+        """Return the first keys, in the order of their texts, whose last round has failed."""
+        with self._lock:
+            return heapq.nsmallest(limit, (key.text for key in self._failing))
+
     def counts(self) -> Counts:
         """Count the keys of the partitions that this worker has."""
         with self._lock:

@@ -108,8 +108,23 @@ def test_status_has_no_password_or_query_of_a_url(driver):
         async with tenants.working():
             await d.until(lambda: any(status["failing"] for status in statuses(d.cluster)))
             (status,) = statuses(d.cluster)
+            assert "failing_keys" not in status
             assert status["error"].startswith("key imap://***@host/inbox?: ")
             assert not any(secret in status["error"] for secret in ("p@", "ss/", "token"))
+
+    driver.run(scenario)
+
+
+def test_status_names_the_first_failing_keys(driver, monkeypatch):
+    monkeypatch.setattr(member, "MAX_FAILING_KEYS", 2)
+    monkeypatch.setattr(member, "STATUS_INTERVAL", 0.1)
+
+    async def scenario(d):
+        tenants = Tenants(d, [*"dcba"])
+        tenants.failing.update("bcd")
+        async with tenants.working():
+            await d.until(lambda: [status["failing"] for status in statuses(d.cluster)] == [3])
+            assert statuses(d.cluster)[0]["failing_keys"] == ["b", "c"]
 
     driver.run(scenario)
 
