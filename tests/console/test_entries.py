@@ -237,11 +237,12 @@ def test_saga_shows_its_steps_in_order_with_each_error(
     report("acks", "10")
     report("failures", "stock", error="shelf locked", decision="abort")
     expect(steps.first).to_contain_text(re.compile("undo failed.*shelf locked"))
-    expect(steps.locator(".badge")).to_have_text(["not undone", "undone", "refused", "not started"])
+    badges = steps.locator(".badge")
+    expect(badges).to_have_text(["undo failing", "undone", "refused", "not started"])
     page = visit(window(), cluster, "transactions")
     page.get_by_role("navigation", name="State").get_by_text("undoing").click()
     page.reload()
-    expect(page.get_by_role("row", name="stock: shelf locked")).to_be_visible()
+    expect(page.get_by_role("row", name="undo stock: shelf locked")).to_be_visible()
 
 
 def test_ring_shows_who_owes_a_handoff_until_it_is_acknowledged(

@@ -270,7 +270,7 @@ def test_search_finds_the_keys_of_a_poller_as_python_places_them(
     page = visit(window(locale=locale), cluster, "rings/tenants")
     field = page.get_by_label(text(locale, "Key or partition"))
     table = page.get_by_role("table", name=text(locale, "Find an owner"))
-    cells = table.locator("td:not(:first-child)")
+    cells = table.locator("td:not(:first-child, :last-child)")
     uuid = UUID(int=0xABCDEF << 70)
     for typed, expected in {
         "42": [*key("42"), *row("42", 42)],

@@ -268,7 +268,7 @@ def test_stuck_sagas_are_shown_retried_and_forgotten(
         page.get_by_role("link", name="Transactions").first.click()
         page.get_by_text(f"{state}1").click()
         page.get_by_role("link", name=f"order/{key}").click()
-        expect(step).to_contain_text("unknown" if state == "lost" else "not undone")
+        expect(step).to_contain_text("unknown" if state == "lost" else "undo failing")
         page.get_by_role("button", name=f"Forget: order/{key}").click()
         expect(dialog).to_contain_text(warning)
         dialog.get_by_role("button", name="Forget").click()

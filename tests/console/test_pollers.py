@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import expect
 
+from raftcoord.hashring.partitions import partition_of
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.console.helpers import HOSTILE, Caller, Open, check_layout, visit
@@ -65,6 +66,43 @@ def test_page_lists_the_failing_workers_first(
         ]
     )
     check_layout(page)
+
+
+def test_search_ignores_stray_spaces_and_finds_real_ones(
+    window: Open, cluster: MemoryCluster
+) -> None:
+    Caller(cluster)("PUT", "rings", "tenants", body={"partitions": 256})
+    publish(cluster, "tenants", "a", HEALTHY)
+    page = visit(window(), cluster, "rings/tenants")
+    partition, note = page.locator("td[data-label=Partition]"), page.get_by_text("Looked up")
+    assert partition_of("globex", 256) != partition_of("globex ", 256)
+    page.get_by_label("Key or partition").fill("globex ")
+    expect(partition).to_have_text(str(partition_of("globex", 256)))
+    expect(note).to_contain_text("“globex”, without the spaces")
+    page.get_by_role("link", name="Keep the spaces").click()
+    page.reload()
+    expect(partition).to_have_text(str(partition_of("globex ", 256)))
+    expect(note).to_contain_text("“globex ”, with the spaces")
+    check_layout(page)
+
+
+def test_search_says_whether_a_key_fails(window: Open, cluster: MemoryCluster) -> None:
+    Caller(cluster)("PUT", "rings", "tenants", body={"partitions": 256})
+    named = FAILING | {"failing": 2, "overdue": 0, "failing_keys": ["acme", "globex"]}
+    unknown = "unknown: its worker has {} failing and {} overdue keys"
+    page = window().page
+    for status, key, shown in (
+        (named, "acme", "failing key acme: OSError: down"),
+        (named, "globex", "failing"),
+        (named, "initech", "no failure reported"),
+        (named | {"failing": 11}, "hooli", unknown.format(11, 0)),
+        (named | {"overdue": 1}, "initech", unknown.format(2, 1)),
+        (FAILING, "acme", "failing key acme: OSError: down"),
+        (named | {"failing": 1, "failing_keys": ["globex"]}, "acme", "no failure reported"),
+    ):
+        publish(cluster, "tenants", "a", status)
+        page.goto(f"http://{cluster.address}/#/rings/tenants?find={key}")
+        expect(page.locator("td[data-label='Last round']")).to_have_text(shown)
 
 
 def test_invalid_statuses_count_as_absent(window: Open, cluster: MemoryCluster) -> None:

@@ -95,6 +95,10 @@ def test_user_that_may_not_read_the_lock_is_told_so(
     dialog.get_by_role("button", name="Forget").click()
     expect(dialog).to_be_hidden()
     assert not is_undoing(admin, run)
+    begin = {"participants": ["a"], "timeout": 600, "ask": "in_order", "key": "steps/order/2"}
+    number = admin("POST", "transactions", body=begin)["id"]
+    page.goto(f"http://{raftcoord_cluster.address}/#/transactions/{number}")
+    expect(page.locator(".timeline .badge")).to_have_text("due or in progress")
 
 
 def test_list_and_steps_show_the_error_of_the_current_function(
@@ -113,13 +117,40 @@ def test_list_and_steps_show_the_error_of_the_current_function(
     expect(row).not_to_contain_text("broken")
     run.fail("b", "abort")
     run.fail("a", "abort")
-    expect(row).to_contain_text("b: undo b is broken")
+    expect(row).to_contain_text("undo b: undo b is broken")
     other = Run(raftcoord_client, "2")
     other.fail("a")
     other.succeed("a")
     other.fail("b")
     page.get_by_role("link", name="steps/order/2").click()
     expect(page.locator(".timeline > li.ill .name").first).to_have_text("b")
+
+
+@pytest.mark.parametrize(
+    ("locale", "waiting", "running", "undo_fails"),
+    [
+        ("en-US", "waits for a worker", "in progress", "undo failing"),
+        ("zh-CN", "等待工作进程", "进行中", "撤销出错"),
+    ],
+)
+def test_step_is_in_progress_only_while_a_worker_has_the_run(
+    window: Open,
+    raftcoord_cluster: MemoryCluster,
+    raftcoord_client: Client,
+    locale: str,
+    waiting: str,
+    running: str,
+    undo_fails: str,
+) -> None:
+    run = Run(raftcoord_client, "1")
+    page = visit(window(locale=locale), raftcoord_cluster, f"transactions/{run.id}")
+    first = page.locator(".timeline .badge").first
+    expect(first).to_have_text(waiting)
+    run.take()
+    expect(first).to_have_text(running)
+    run.send("rollback")
+    run.fail("a", "abort")
+    expect(first).to_have_text(undo_fails)
 
 
 @pytest.mark.parametrize("decision", RunWithHooks.HOOKS)

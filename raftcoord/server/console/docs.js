@@ -4,6 +4,7 @@ import { draw, h } from "./dom.js";
 import { top } from "./frame.js";
 import { Gone, Refused, ask, curl, send } from "./node.js";
 import { loadCluster } from "./parts/indicator.js";
+import { unpadded } from "./parts/search.js";
 import { state } from "./state.js";
 import { latency, t } from "./texts.js";
 
@@ -34,7 +35,7 @@ function render() {
 
 function page() {
   const find = (event) => {
-    wanted = event.target.value.toLowerCase();
+    wanted = unpadded(event.target.value).toLowerCase();
     render();
   };
   const tags = new Map(FIRST.map((tag) => [tag, []]));
@@ -256,6 +257,12 @@ async function attempt(route, tried) {
     if (body) JSON.parse(body);
   } catch (error) {
     tried.notice = t("not-json", { error: error.message });
+    return render();
+  }
+  try {
+    new Headers(headers(route, tried));
+  } catch {
+    tried.notice = t("not-a-header");
     return render();
   }
   tried.notice = t("sending");

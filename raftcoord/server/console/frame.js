@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import { credential, signIn } from "./node.js";
 import { firstProblem, indicator } from "./parts/indicator.js";
-import { state } from "./state.js";
+import { redraw, state } from "./state.js";
 import { changeLanguage, number, say, t } from "./texts.js";
 
 const MAKE = "raftcoord access credential NAME";
@@ -112,13 +112,30 @@ function howToSignIn() {
     : say("credential-wanted", { command: code(MAKE) });
 }
 
+/**
+ * Return the credential in a pasted text, or null if it cannot have one. A chat or an editor adds
+ * quotes, line breaks and invisible characters, and a copied command has a header or a variable.
+ */
+function credentialIn(text) {
+  const value = text.replace(/^.*(bearer\s|[=:：])/i, "").replace(/[\s\p{Cf}]/gu, "");
+  return /^[^\w-]*([\w-][\w.-]{0,200}[\w-])[^\w-]*$/.exec(value)?.[1] ?? null;
+}
+
+/** Whether the last entered text was no credential. */
+let isMalformed = false;
+
 /** Render the sign-in form. `why` is set if the current credential was rejected. */
 export function signInForm(why) {
   const enter = (event) => {
     event.preventDefault();
-    signIn(event.target.elements.credential.value.trim());
-    location.reload();
+    // The browser refuses to send some characters, which would look like an unreachable node.
+    const entered = credentialIn(event.target.elements.credential.value);
+    isMalformed = entered === null;
+    if (isMalformed) return redraw();
+    signIn(entered);
+    return location.reload();
   };
+  const refusal = isMalformed ? t("credential-malformed") : why;
   return h(
     "form",
     { class: "door card", onsubmit: enter },
@@ -136,7 +153,7 @@ export function signInForm(why) {
         spellcheck: "false",
       }),
     ),
-    why && h("p", { class: "refusal", role: "alert" }, why),
+    refusal && h("p", { class: "refusal", role: "alert" }, refusal),
     h("button", { class: "strong" }, t("sign-in")),
     h("p", { class: "quiet" }, t("credential-kept")),
   );

@@ -21,7 +21,10 @@ export const state = {
 export const redraw = () => dispatchEvent(new Event("redraw"));
 
 /** Load the data of the current page again, and draw it. */
-export const reload = () => dispatchEvent(new Event("reload"));
+export function reload() {
+  redraw(); // at once, because the node may be slow
+  dispatchEvent(new Event("reload"));
+}
 
 const VERBS = ["read", "write", "admin"];
 /** Kinds that /v1/watch does not report. */
@@ -37,22 +40,24 @@ export function may(verb, kind, name = "") {
   );
 }
 
-/** Return the prefixes under which the user may list a kind. */
-export function prefixesFor(kind) {
+/** Return the prefixes that cover all names with `start` that the user may list. None overlap. */
+export function prefixesFor(kind, start = "") {
   const rules = (state.access?.rules ?? []).filter((rule) => ["*", kind].includes(rule.kind));
-  const found = [];
-  for (const prefix of rules.map((rule) => rule.prefix ?? "").sort())
-    if (!found.length || !prefix.startsWith(found.at(-1))) found.push(prefix);
+  const all = rules.map((rule) => rule.prefix ?? "");
   // A rule applies to dtm's gid, but a list selects by key.
-  const hasGids = kind === "transactions" && found[0];
-  return hasGids ? [...found, ...found.map((prefix) => `dtm/${prefix}`)] : found;
+  if (kind === "transactions") all.push(...all.map((prefix) => `dtm/${prefix}`));
+  if (all.some((prefix) => start.startsWith(prefix))) return [start];
+  const found = [];
+  for (const prefix of all.filter((one) => one.startsWith(start)).sort())
+    if (!found.length || !prefix.startsWith(found.at(-1))) found.push(prefix);
+  return found;
 }
 
-/** Return whether the user may list a kind by this prefix. */
-export const mayList = (kind, prefix) => prefixesFor(kind).some((one) => prefix.startsWith(one));
-
-/** Return the first of those prefixes, or "" if there is none. */
-export const prefixFor = (kind) => prefixesFor(kind)[0] ?? "";
+/** Return a prefix for a new name, or "" if the user has none. */
+export function prefixFor(kind) {
+  const first = (verb) => prefixesFor(kind).find((prefix) => may(verb, kind, prefix));
+  return first("write") ?? first("read") ?? "";
+}
 
 /**
  * Return the path prefix that the user may watch: everything, or the scope of the first rule.

@@ -9,7 +9,7 @@ import { Detail, facts } from "../parts/detail.js";
 import { action, whyNot } from "../parts/dialog.js";
 import { List, emptyState, example } from "../parts/lists.js";
 import { backTo, href, route, withQuery } from "../router.js";
-import { may, mayList, state } from "../state.js";
+import { may, prefixFor, prefixesFor, state } from "../state.js";
 import { say, size, t } from "../texts.js";
 import { creation, deletion, editing } from "./editor.js";
 import { parseEntry } from "./values.js";
@@ -22,6 +22,11 @@ const isFlat = () => route.query.get("view") === "flat";
 /** Split a key or prefix after each slash. */
 const segments = (name) => name.match(/[^/]*\/|[^/]+/g) ?? [];
 
+/** Return the folders that lead to the prefix. */
+const folders = () => segments(list.prefix()).filter((one) => one.endsWith("/"));
+
+const newPrefix = () => list.prefix() || prefixFor("keys");
+
 export const list = new List("keys", {
   named: true,
   id: ({ key }) => key,
@@ -30,7 +35,7 @@ export const list = new List("keys", {
   controls: () => [views(), create()],
   note: breadcrumbs,
   empty() {
-    const first = example("PUT", path("keys", `${list.prefix()}greeting`), { value: "hi" });
+    const first = example("PUT", path("keys", `${newPrefix()}greeting`), { value: "hi" });
     return emptyState(t("no-keys"), first);
   },
   columns: [
@@ -55,7 +60,9 @@ function ofKey(cell) {
 function nameOf({ key, isFolder }) {
   if (!isFolder && isFlat()) return shortLink("keys", key);
   const to = isFolder ? withQuery({ prefix: key }) : href("keys", key);
-  return [isFolder && h("i", { class: "folder" }), short(segments(key).at(-1), to, key)];
+  // Rules with longer prefixes than the typed one list keys from several folders together.
+  const name = key.slice(folders().join("").length) || segments(key).at(-1);
+  return [isFolder && h("i", { class: "folder" }), short(name, to, key)];
 }
 
 function preview(entry) {
@@ -77,15 +84,14 @@ function views() {
 
 /** Render the folders that lead to the prefix, as links if the user may list them. */
 function breadcrumbs() {
-  const folders = segments(list.prefix()).filter((one) => one.endsWith("/"));
-  if (!folders.length) return null;
+  if (!folders().length) return null;
   const crumb = (text, depth) => {
-    const prefix = folders.slice(0, depth).join("");
-    const isLink = prefix !== list.prefix() && mayList("keys", prefix);
+    const prefix = folders().slice(0, depth).join("");
+    const isLink = prefix !== list.prefix() && prefixesFor("keys", prefix).length > 0;
     return h(isLink ? "a" : "span", { class: "name", href: isLink && withQuery({ prefix }) }, text);
   };
   const props = { key: "path", class: "note path", "aria-label": t("folder-path") };
-  return h("nav", props, [t("top-folder"), ...folders].map(crumb));
+  return h("nav", props, [t("top-folder"), ...folders()].map(crumb));
 }
 
 export const detail = new Detail("keys", {
@@ -113,7 +119,7 @@ function create() {
   const mayWriteSome = state.access?.rules.some(({ prefix }) => may("write", "keys", prefix));
   const why = mayWriteSome ? null : whyNot("write", "keys");
   const open = (name) => (location.hash = href("keys", name));
-  return action(t("new-key"), t("keys"), why, () => creation(list.prefix(), open));
+  return action(t("new-key"), t("keys"), why, () => creation(newPrefix(), open));
 }
 
 function lifetime({ session, expires_in }, read) {

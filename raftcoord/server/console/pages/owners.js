@@ -4,14 +4,14 @@
 
 import { h } from "../dom.js";
 import { Refused, look, path } from "../node.js";
-import { badge, full, quiet, sessionLink } from "../parts/cells.js";
+import { badge, full, pending, quiet, sessionLink } from "../parts/cells.js";
 import { section } from "../parts/detail.js";
-import { searchField } from "../parts/lists.js";
+import { searchField, spacesNote } from "../parts/search.js";
 import { table } from "../parts/table.js";
 import { route } from "../router.js";
 import { t } from "../texts.js";
 import { ownersOf } from "./partitions.js";
-import { totalsOf } from "./pollers.js";
+import { keyStatus, totalsOf } from "./pollers.js";
 
 /** Rows until the user asks for all. */
 const SHOWN = 10;
@@ -21,10 +21,9 @@ const searched = () => route.query.get("find") ?? "";
 
 /** Return the text by which a poller places an integer or a UUID: that of Python's `str`. */
 function asPollerKey(text) {
-  const trimmed = text.trim();
-  const uuid = UUID.exec(trimmed);
+  const uuid = UUID.exec(text);
   if (uuid) return uuid.slice(1).join("-").toLowerCase();
-  return /^[+-]?\d+$/.test(trimmed) ? String(BigInt(trimmed)) : text;
+  return /^[+-]?\d+$/.test(text) ? String(BigInt(text)) : text;
 }
 
 /** Look the searched text up as a key. Return {text, keys}, or {text, refused}. */
@@ -46,7 +45,7 @@ export async function findKeys(ring) {
 
 /** Return the partition with this number, or those whose names contain the text. */
 function findPartitions(ring, moving, text) {
-  const matches = (id) => (typeof id === "number" ? String(id) === text.trim() : id.includes(text));
+  const matches = (id) => (typeof id === "number" ? String(id) === text : id.includes(text));
   const waiting = new Set(moving?.partitions?.map(({ id }) => id));
   return [...ownersOf(ring)]
     .filter(([id]) => matches(id))
@@ -75,6 +74,11 @@ function results(ring, moving, { text, keys }) {
     { name: "name", kind: "main", cell: ({ name }) => full(name) },
     ring.partitions && { name: "partition", cell: ({ partition }) => full(String(partition ?? "")) },
     { name: "owner", kind: "text", cell: owner },
+    totalsOf(ring) && {
+      name: "last-round",
+      kind: "text",
+      cell: ({ kind, name, members }) => kind === "key" && keyStatus(ring, members[0], name),
+    },
     ring.members.some(({ session }) => session) && {
       name: "session",
       kind: "number",
@@ -96,6 +100,8 @@ export function ownerSearch(ring, moving, found) {
   return section(
     "find-owner",
     h("div", { class: "filters" }, searchField(ring.partitions ? "key-or-partition" : "key", "find")),
+    spacesNote("find"),
+    searched() !== "" && !isCurrent && h("p", { class: "note" }, pending()),
     isCurrent && found.refused && h("p", { class: "note warn" }, found.refused),
     isCurrent && found.keys && results(ring, moving, found),
     isCurrent && totalsOf(ring) && h("p", { class: "note" }, t("any-key-has-owner")),

@@ -23,6 +23,7 @@ function workersOf({ members }) {
       id,
       keys: count(poller.keys),
       failing: count(poller.failing),
+      failingKeys: Array.isArray(poller.failing_keys) ? poller.failing_keys : [],
       overdue: count(poller.overdue),
       listings: Number(poller.listing_fails === true),
       error: typeof poller.error === "string" ? [...poller.error].slice(0, MAX_ERROR).join("") : "",
@@ -44,6 +45,19 @@ export function brief(totals) {
   if (totals.failing) return badge(t("n-failing", { n: totals.failing }), "ill");
   if (totals.overdue) return badge(t("n-overdue", { n: totals.overdue }), "warn");
   return quiet(t("n-polled", { n: totals.keys }));
+}
+
+/** Render whether a key fails, as far as the status of its owner tells. */
+export function keyStatus(ring, owner, key) {
+  const worker = workersOf(ring).find(({ id }) => id === owner);
+  if (!worker) return null;
+  const { failing, failingKeys, overdue, error } = worker;
+  const isError = error.startsWith(`key ${key}: `);
+  // A worker names only some of its failing keys, and none whose round still hangs.
+  const isUnknown = failing > failingKeys.length || overdue > 0;
+  if (failingKeys.includes(key) || (isUnknown && isError))
+    return [badge(t("key-fails"), "ill"), isError && [" ", full(error)]];
+  return quiet(isUnknown ? t("key-may-fail", { failing, overdue }) : t("key-not-failing"));
 }
 
 const marked = (n, tone) => (n ? badge(number(n), tone) : number(0));

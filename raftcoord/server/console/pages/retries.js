@@ -1,41 +1,61 @@
 // The button that retries all failing transactions of a list, as `raftcoord tx retry --prefix` does.
 
 import { h } from "../dom.js";
-import { Refused, ask, look, path } from "../node.js";
-import { announce, confirm, isDialogOpen, whyNot } from "../parts/dialog.js";
+import { Refused, ask, path } from "../node.js";
+import { announce, confirm, isDialogOpen } from "../parts/dialog.js";
 import { MAX_LIMIT } from "../parts/lists.js";
+import { may, state } from "../state.js";
 import { t } from "../texts.js";
+import { fetchTransactions, isUnknownSaga } from "./matches.js";
 
 /** Requests at once. A browser has six connections to a node, and the page needs two of them. */
 const CONCURRENT = 4;
 /** Retries between two reports of the progress. */
 const REPORT_EVERY = 250;
 
+const NEEDED = { verb: "write", kind: "transactions" };
+
 let isCounting = false;
 
-/** Render the button for the transactions with a prefix, and of a saga unless that is null. */
-export function retryAll(prefix, saga) {
-  const why = whyNot("write", "transactions", prefix.replace(/^dtm\//, ""));
-  const onclick = () => (why ? announce(why) : isCounting || askToRetry(prefix, saga));
+const mayRetry = (key) => may("write", "transactions", key?.replace(/^dtm\//, ""));
+
+/** Render the button for the transactions of a list, and of a saga unless that is null. */
+export function retryAll(list, saga) {
+  const prefixes = list.prefixes();
+  // A rule to write can be narrower than the rule to read.
+  const written = (state.access?.rules ?? []).map(({ prefix }) => prefix ?? "").filter(mayRetry);
+  const starts = [...prefixes, ...written, ...written.map((prefix) => `dtm/${prefix}`)];
+  const isListed = (start) => prefixes.some((prefix) => start.startsWith(prefix));
+  const why = starts.filter(isListed).some(mayRetry) ? null : t("no-right", NEEDED);
+  const onclick = () => (why ? announce(why) : isCounting || askToRetry(prefixes, saga));
   const props = { type: "button", class: "action", title: why, onclick };
   return h("button", { ...props, "aria-disabled": Boolean(why) && "true" }, t("retry-all"));
 }
 
-async function askToRetry(prefix, saga) {
+async function askToRetry(prefixes, saga) {
   const page = location.hash;
-  let ids;
+  let failing;
   isCounting = true;
   announce(t("retry-all-counting"));
   try {
-    ids = await failingIds(prefix, saga);
+    failing = await findFailing(prefixes, saga);
+    if (!failing.ids.length && saga && (await isUnknownSaga(saga)))
+      return announce(t("saga-unknown", { saga }));
   } catch (error) {
     return announce(error instanceof Refused ? error.message : t("retry-all-uncounted"));
   } finally {
     isCounting = false;
   }
   if (page !== location.hash || isDialogOpen()) return; // the user has moved on
-  if (!ids.length) return announce(t("retry-all-none"));
-  const scope = [prefix && t("retry-all-prefix", { prefix }), saga && t("retry-all-saga", { saga })];
+  const { ids, forbidden } = failing;
+  const others = forbidden > 0 && t("retry-all-forbidden", { n: forbidden });
+  if (!ids.length) return announce(others || t("retry-all-none"));
+  const prefix = prefixes.map((text) => t("quoted", { text })).join(t("or"));
+  const scope = [
+    prefixes[0] && t("retry-all-prefix", { prefix }),
+    saga && t("retry-all-saga", { saga }),
+    others,
+  ];
   const progress = { waiting: ids, done: 0 };
   announce(t("retry-all-counted", { n: ids.length }));
   confirm({
@@ -46,16 +66,20 @@ async function askToRetry(prefix, saga) {
   });
 }
 
-async function failingIds(prefix, saga) {
-  const ids = [];
+/** Return the `ids` that the user may retry, and the number of `forbidden` ones. */
+async function findFailing(prefixes, saga) {
+  const found = { ids: [], forbidden: 0 };
   let after = null;
   do {
-    const query = { prefix, saga, problem: "failing", limit: MAX_LIMIT, after };
-    const page = await look(path("transactions"), query);
-    ids.push(...page.transactions.map(({ id }) => id));
+    const query = { saga, problem: "failing", limit: MAX_LIMIT, after };
+    const page = await fetchTransactions(prefixes, query);
+    for (const { id, key } of page.entries) {
+      if (mayRetry(key)) found.ids.push(id);
+      else found.forbidden += 1;
+    }
     after = page.next;
   } while (after);
-  return ids;
+  return found;
 }
 
 /** Retry until all are done, the user cancels, or a request fails. Another call continues. */

@@ -43,7 +43,7 @@ export const refusedStep = (one) =>
 const readable = (one) => lockNames(one).filter((name) => may("read", "locks", name));
 
 /** Return whether a transaction is a run whose lock the user may not read. */
-const isHidden = (one) => isRun(one) && readable(one).length === 0;
+export const isHidden = (one) => isRun(one) && readable(one).length === 0;
 
 /** Return the holder of a run's lock, or null. */
 export const holderOf = (one) => firstHolder(readable(one), look);

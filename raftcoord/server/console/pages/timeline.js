@@ -4,7 +4,7 @@ import { h } from "../dom.js";
 import { ago, badge, full, json } from "../parts/cells.js";
 import { left } from "../state.js";
 import { duration, t } from "../texts.js";
-import { hookOf, isRun } from "./runs.js";
+import { currentStep, hookOf, isHidden, isRun } from "./runs.js";
 
 /** Attempts that a node keeps per participant: `KEPT_ATTEMPTS` of `bounds.py`. */
 const KEPT = 8;
@@ -14,7 +14,10 @@ const LOOKS = {
   done: ["✓", ""],
   voted: ["✓", ""],
   current: ["…", "warn"],
+  waiting: ["…", "idle"],
+  due: ["…", "warn"],
   failing: ["!", "ill"],
+  "undo-failing": ["↩", "ill"],
   refused: ["✗", "ill"],
   unacknowledged: ["…", "warn"],
   "not-undone": ["↩", "warn"],
@@ -46,19 +49,28 @@ export function timeline(transaction, read) {
 
 /** Return the key of `LOOKS` for a participant. `isReached`: all earlier steps have succeeded. */
 function statusOf(transaction, name, part, isReached) {
-  const { ask, state, decision, step: current } = transaction;
+  const { ask, state, decision } = transaction;
   const { vote, acked, attempts, callback } = part;
   if (vote === "abort") return "refused";
   if (decision === "commit") return acked || isRun(transaction) ? "done" : "unacknowledged";
   if (decision === "abort") {
+    if (ask && lastError(transaction, part)) return "undo-failing";
     if (!acked) return ask ? "not-undone" : "unacknowledged";
     return isReached || vote || attempts ? "undone" : "not-started";
   }
   if (vote) return ask === "in_order" ? "done" : "voted";
   if (state === "lost") return "unknown"; // it may have run after the backup
   if (lastError({ decision }, part)) return "failing";
-  if (name === current || callback?.active) return "current";
+  if (callback?.active) return "current";
+  if (name === currentStep(transaction)) return turnStatus(transaction);
   return ask === "in_order" ? "not-started" : "no-vote";
+}
+
+/** Return the key of `LOOKS` for the step that has its turn. Only a run's lock shows a worker. */
+function turnStatus(transaction) {
+  if (transaction.holder) return "current";
+  const isFree = transaction.queued || (isRun(transaction) && !isHidden(transaction));
+  return isFree ? "waiting" : "due";
 }
 
 /** Return the key of `LOOKS` for a hook, whose vote means nothing. */

@@ -5,15 +5,18 @@ import { Refused, ask, look, lookText, path } from "../node.js";
 import { age, badge, json, link, rest, sessionLink, short } from "../parts/cells.js";
 import { Detail, facts, section } from "../parts/detail.js";
 import { action, whyNot } from "../parts/dialog.js";
-import { List, emptyState, example, searchField } from "../parts/lists.js";
+import { List, emptyState, example } from "../parts/lists.js";
+import { searchField, spacesNote } from "../parts/search.js";
 import { href, route, withQuery } from "../router.js";
 import { prefixFor, prefixesFor, state } from "../state.js";
 import { has, number, say, t } from "../texts.js";
+import { countStates, isUnknownSaga } from "./matches.js";
 import { retryAll } from "./retries.js";
 import {
   currentStep,
   guarded,
   holderOf,
+  hookOf,
   isRun,
   isUnfinished,
   refusedStep,
@@ -25,7 +28,7 @@ import { namesIn } from "./values.js";
 
 /** The filters of the list; the first is the default. A node's list of all omits lost ones. */
 const FILTERS = ["open", "committed", "undoing", "aborted", "finished", "all", "lost"];
-const TONES = { committed: "warn", undoing: "warn", aborted: "idle", lost: "ill" };
+const TONES = { queued: "idle", committed: "warn", undoing: "warn", aborted: "idle", lost: "ill" };
 const BEGIN = { participants: ["orders-db", "stock-db"], timeout: 60 };
 
 const OUTCOMES = ["commit", "abort"];
@@ -41,6 +44,8 @@ const chosen = () =>
   FILTERS.find((one) => one === route.query.get("state")) ??
   (outcome() || problem() ? "all" : FILTERS[0]);
 const stateOf = (one) => (one.undoing ? "undoing" : one.state);
+/** Return whether filters or rules select among the transactions that the node's gauges count. */
+const isNarrowed = () => list.prefixes()[0] !== "" || list.isSparse();
 const nameOf = ({ key, id }) => key ?? String(id);
 
 export const list = new List("transactions", {
@@ -54,17 +59,26 @@ export const list = new List("transactions", {
     problems: true,
   }),
   isSparse: () => Boolean(problem() || saga()),
+  async summarize({ entries, next }) {
+    const [counts, hasNoRun] = await Promise.all([
+      isNarrowed() && countStates(list.prefixes(), { saga: saga(), problem: problem() }),
+      saga() && !entries.length && !next && isUnknownSaga(saga()),
+    ]);
+    return { counts, hasNoRun };
+  },
   controls: () => searchField("saga", "saga"),
   note: () => [
+    spacesNote("saga"),
     h("div", { key: "filters", class: "filters" }, states(), outcomes()),
-    h("div", { key: "problems", class: "filters" }, problems(), retryAll(list.prefix(), saga())),
+    h("div", { key: "problems", class: "filters" }, problems(), retryAll(list, saga())),
     hint(),
-    list.loaded?.incomplete && h("p", { key: "incomplete", class: "note warn" }, t("runs-incomplete")),
+    list.current?.incomplete &&
+      h("p", { key: "incomplete", class: "note warn" }, t("runs-incomplete")),
   ],
   empty: () =>
     chosen() === "open" && !list.isSparse()
       ? emptyState(t("no-transactions"), firstTransaction())
-      : h("p", { class: "empty card" }, t(saga()?.includes("/") ? "saga-name-alone" : "none-so")),
+      : h("p", { class: "empty card" }, whyEmpty()),
   columns: [
     {
       name: "transaction",
@@ -83,21 +97,35 @@ export const list = new List("transactions", {
   ],
 });
 
+function whyEmpty() {
+  if (!saga()) return t("none-so");
+  if (saga().includes("/")) return t("saga-name-alone");
+  return t(list.current.hasNoRun ? "saga-unknown" : "saga-no-match", { saga: saga() });
+}
+
 /** Return an example command. A rule with a prefix covers only transactions with such a key. */
 function firstTransaction() {
   const prefix = prefixFor("transactions");
   return example("POST", "/v1/transactions", prefix ? { key: `${prefix}42`, ...BEGIN } : BEGIN);
 }
 
+/** Return the text that counts the matches in a state, or null if there are none or no count. */
+function countOf(wanted) {
+  const gauge = { n: state.numbers?.[`transactions-${wanted}`] };
+  const { n, hasMore } = (isNarrowed() ? list.current?.counts?.[wanted] : gauge) ?? {};
+  if (hasMore) return `≥${number(n)}`;
+  return n > 0 ? number(n) : null;
+}
+
 function states() {
   const choice = (wanted) => {
-    const count = state.numbers?.[`transactions-${wanted}`];
+    const count = countOf(wanted);
     const query = { state: wanted, outcome: WITH_OUTCOMES.includes(wanted) ? outcome() : null };
     return h(
       "a",
       { href: withQuery(query), "aria-current": wanted === chosen() && "true" },
       t(`state.${wanted}`),
-      count > 0 && h("small", null, number(count)),
+      count && h("small", null, count),
     );
   };
   return choices(t("state"), FILTERS.map(choice));
@@ -149,7 +177,7 @@ function isFailing(one) {
 
 /** Render the state. That of a finished transaction does not tell its decision. */
 function stateBadge(one) {
-  const shown = stateOf(one);
+  const shown = one.queued ? "queued" : stateOf(one);
   // A run that has failed and now hangs or lacks a worker needs more than a retry.
   const gravest = one.problems?.at(-1) ?? (isFailing(one) && "failing");
   if (gravest) {
@@ -170,12 +198,14 @@ function reasonOf(one) {
 /** Describe on one line what a transaction waits for, or why it was aborted. */
 function progress(one) {
   const line = (text, tone = "") => h("span", { class: `clipped ${tone}`, title: text }, text);
+  if (one.queued) return line(t("queued-text"), "quiet");
+  const called = (name) => (one.undoing && !hookOf(name) ? t("undo-of", { name }) : name);
   const parts = Object.entries(one.participants);
   const failing = parts.filter(([, part]) => lastError(one, part));
   const shown = failing.find(([name]) => name === one.step) ?? failing[0];
-  if (shown) return line(`${shown[0]}: ${lastError(one, shown[1])}`, "refusal");
+  if (shown) return line(`${called(shown[0])}: ${lastError(one, shown[1])}`, "refusal");
   const step = isUnfinished(one) ? currentStep(one) : one.step;
-  if (step && one.state !== "lost") return line(t("at-step", { name: step }));
+  if (step && one.state !== "lost") return line(t("at-step", { name: called(step) }));
   if (one.reason) return line(reasonOf(one), "quiet");
   if (one.state === "finished" || isRun(one)) return null;
   const done = parts.filter(([, part]) => (one.decision ? part.acked : part.vote)).length;
@@ -194,7 +224,7 @@ export const detail = new Detail("transactions", {
       "kind": one.ask && t(`ask.${one.ask}`),
       "transaction-id": String(one.id),
       "age": age(one.age, read),
-      "times-out-in": rest(one.expires_in, read),
+      "times-out-in": one.queued ? t("timeout-not-started") : rest(one.expires_in, read),
       "run-worker": worker(one, read),
       "session": sessionLink(one.session),
       "about": json(one.meta),

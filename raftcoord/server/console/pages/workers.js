@@ -26,7 +26,7 @@ export const list = new List("workers", {
   note: () => [
     state.access && !seesAllWorkers() && h("p", { class: "note" }, t("own-workers")),
     state.access && !seesAllWork() && h("p", { class: "note" }, t("hidden-work")),
-    list.loaded?.incomplete && h("p", { class: "note warn" }, t("runs-incomplete")),
+    list.current?.incomplete && h("p", { class: "note warn" }, t("runs-incomplete")),
     h("p", { class: "note" }, t("workers-text")),
   ],
   empty: () =>

@@ -2,7 +2,7 @@
 
 import { h } from "../dom.js";
 import { href } from "../router.js";
-import { left, passed } from "../state.js";
+import { left, passed, state } from "../state.js";
 import { duration, moment, t } from "../texts.js";
 
 /** Characters at the end of a name that stay visible; long names often differ only there. */
@@ -47,6 +47,9 @@ export function json(value) {
 }
 
 export const quiet = (text) => h("span", { class: "quiet" }, text);
+
+/** Return the text for a result that has not arrived. */
+export const pending = () => t(state.gone === null ? "loading" : "not-loaded");
 
 /** Render a state. `tone` is "warn", "ill" or "idle"; without one the state is good. */
 export const badge = (text, tone = "") => h("span", { class: `badge ${tone}` }, text);

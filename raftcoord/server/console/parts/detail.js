@@ -4,6 +4,7 @@ import { h } from "../dom.js";
 import { Refused, look, path } from "../node.js";
 import { backTo, route } from "../router.js";
 import { t } from "../texts.js";
+import { pending } from "./cells.js";
 
 export class Detail {
   /**
@@ -37,7 +38,7 @@ export class Detail {
   show() {
     const loaded = this.loaded?.name === route.name ? this.loaded : null;
     const { entry, read, refused } = loaded ?? {};
-    const message = loaded ? (refused ?? t(`missing.${this.what}`)) : t("loading");
+    const message = loaded ? (refused ?? t(`missing.${this.what}`)) : pending();
     return [
       backLink(this.what),
       h(

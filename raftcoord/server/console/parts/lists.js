@@ -4,19 +4,20 @@
 // loads the first `SORTED` entries, and says so if there are more.
 
 import { h } from "../dom.js";
-import { Refused, curl, look, path } from "../node.js";
+import { Refused, curl, path } from "../node.js";
 import { route, setQuery, withQuery } from "../router.js";
-import { mayList, prefixFor, prefixesFor, reload, state } from "../state.js";
+import { prefixFor, prefixesFor, reload, state } from "../state.js";
 import { t } from "../texts.js";
+import { pending } from "./cells.js";
 import { whyNot } from "./dialog.js";
+import { MAX_REQUESTS, fetchPage } from "./prefixes.js";
+import { searchField, spacesNote } from "./search.js";
 import { table } from "./table.js";
 
 const SIZE = 50;
 const SORTED = 2_000;
 /** The largest `limit` that a node accepts. */
 export const MAX_LIMIT = 1_000;
-/** Requests per load. A node's page can be short or empty: it limits the work per request. */
-const MAX_REQUESTS = 26;
 
 export class List {
   /**
@@ -34,13 +35,14 @@ export class List {
    * @param options.source returns the API path; by default that of `what`
    * @param options.entries returns the entries of a response; by default its field `what`
    * @param options.extend takes the entries from the node and returns them with more data
+   * @param options.summarize takes a load's result and returns more fields for it
    * @param options.controls renders further controls beside the heading
    * @param options.note renders a text above the entries
    */
   constructor(what, { concerns = [what], ...options }) {
     const defaults = { size: SIZE, source: () => path(what), entries: (page) => page[what] };
     Object.assign(this, { what, events: concerns, lines: true }, defaults, options);
-    /** Last result of `load`: {page, entries, next, read, incomplete}, or {refused}. */
+    /** Last result of `load`: {filters, page, entries, next, read, incomplete} or `refused`. */
     this.loaded = null;
     /** The URL's query at the last load. */
     this.filters = null;
@@ -60,22 +62,35 @@ export class List {
     return column ? { column, descending: route.query.get("order") !== "ascending" } : null;
   }
 
-  /** Return the prefix that the user typed, or else the one that the user may list. */
+  /** Return the prefix that the user typed. */
   prefix() {
-    return route.query.get("prefix") ?? prefixFor(this.what);
+    return route.query.get("prefix") ?? "";
+  }
+
+  /** Return the prefixes to request: the typed one, or its parts that the user may list. */
+  prefixes() {
+    return this.named ? prefixesFor(this.what, this.prefix()) : [""];
+  }
+
+  /** The last result if it belongs to the filters in the URL, or else null. */
+  get current() {
+    return this.loaded?.filters === String(route.query) ? this.loaded : null;
   }
 
   async load() {
-    if (this.filters !== String(route.query)) this.afters = [null];
-    this.filters = String(route.query);
-    if (this.named && !mayList(this.what, this.prefix())) return; // see `body`
+    const filters = String(route.query);
+    if (this.filters !== filters) this.afters = [null];
+    this.filters = filters;
+    if (!this.prefixes().length) return; // see `body`
     const order = this.order();
     const page = this.afters.length;
     try {
-      this.loaded = { page, ...(await (order ? this.loadSorted(order) : this.loadPage())) };
+      const found = await (order ? this.loadSorted(order) : this.loadPage());
+      if (filters !== String(route.query)) return; // the change has requested another load
+      this.loaded = { filters, page, ...found, ...(await this.summarize?.(found)) };
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
-      this.loaded = { refused: error.message };
+      this.loaded = { filters, refused: error.message };
       return;
     }
     // The entries of a later page may be gone by now.
@@ -108,11 +123,12 @@ export class List {
 
   /** Fetch pages of `limit` entries from `after` on, until they have `wanted` entries. */
   async fetch(after, limit, wanted) {
-    const query = { limit, prefix: this.named ? this.prefix() : null, ...this.query?.() };
+    const query = { limit, ...this.query?.() };
+    const prefixes = this.prefixes();
     const found = { entries: [], next: after, read: performance.now() };
     for (let n = 0; n < MAX_REQUESTS && found.entries.length < wanted; n++) {
-      const page = await look(this.source(), { ...query, after: found.next });
-      found.entries.push(...this.entries(page));
+      const page = await fetchPage(this, prefixes, { ...query, after: found.next });
+      found.entries.push(...page.entries);
       found.next = page.next;
       if (page.incomplete) found.incomplete = true;
       if (!page.next) break;
@@ -127,14 +143,15 @@ export class List {
   }
 
   show() {
+    const filter = this.named && searchField("begins-with", "prefix");
     return [
       h(
         "div",
         { class: "head" },
         h("h1", { tabindex: "-1" }, t(this.what)),
-        h("div", { class: "acts" }, this.controls?.(), this.named && this.filter()),
+        h("div", { class: "acts" }, this.controls?.(), filter),
       ),
-      this.named && this.scope(),
+      this.named && [spacesNote("prefix"), this.scope()],
       this.note?.(),
       this.body(),
     ];
@@ -144,32 +161,39 @@ export class List {
   scope() {
     const prefixes = prefixesFor(this.what);
     if (!prefixes[0]) return null;
+    const listed = this.prefixes();
     const choice = (prefix) => {
-      const isCurrent = this.prefix().startsWith(prefix);
+      const isCurrent = listed.some((one) => one.startsWith(prefix));
       return h("a", { href: withQuery({ prefix }), "aria-current": isCurrent && "true" }, prefix);
     };
+    const all = this.prefix() && h("a", { href: withQuery({ prefix: null }) }, t("all-prefixes"));
     const props = { key: "scope", class: "choice note", "aria-label": t("your-prefixes") };
-    return h("nav", props, h("span", null, t("your-prefixes")), prefixes.map(choice));
+    return h("nav", props, h("span", null, t("your-prefixes")), prefixes.map(choice), all || null);
   }
 
   body() {
     const message = (text) => h("p", { class: "empty card" }, text);
     // The node would reject each poll, and write it to its audit log.
-    if (this.named && state.access && !mayList(this.what, this.prefix()))
-      return message(prefixFor(this.what) ? t("other-prefix") : whyNot("read", this.what));
-    if (!this.loaded) return h("p", { class: "empty" }, t("loading"));
-    const { entries, next, among, read, refused } = this.loaded;
+    if (state.access && !this.prefixes().length)
+      return message(prefixesFor(this.what).length ? t("other-prefix") : whyNot("read", this.what));
+    const options = { id: this.id, lines: this.lines, heading: (column) => this.heading(column) };
+    if (!this.current) {
+      // The headings stay, because one of them has the focus after it has changed the order.
+      const hadRows = this.loaded?.entries?.length > 0;
+      const headings = hadRows && table(t(this.what), this.columns, [], options);
+      return [headings, h("p", { class: "empty" }, pending())];
+    }
+    const { entries, next, among, read, refused } = this.current;
     if (refused) return message(refused);
     if (!entries.length && (next || among === 0)) return [message(t("none-so-far")), this.pager()];
     if (!entries.length) {
-      const isOnlyPrefix = route.query.get("prefix") && !this.isSparse?.();
+      const isOnlyPrefix = this.prefix() && !this.isSparse?.();
       return isOnlyPrefix ? message(t("none-begins-so")) : this.empty();
     }
-    const options = { id: this.id, read, lines: this.lines, heading: (column) => this.heading(column) };
     const partly = this.named ? "sorted-partly-named" : "sorted-partly";
     return [
       among > 0 && h("p", { key: "partly", class: "note warn" }, t(partly, { n: among })),
-      table(t(this.what), this.columns, entries, options),
+      table(t(this.what), this.columns, entries, { ...options, read }),
       this.pager(),
     ];
   }
@@ -191,10 +215,6 @@ export class List {
     };
   }
 
-  filter() {
-    return searchField("begins-with", "prefix", prefixFor(this.what));
-  }
-
   /** Render the page buttons if there are several pages. A `disabled` one would lose the focus. */
   pager() {
     const { page, next } = this.loaded;
@@ -212,26 +232,6 @@ export class List {
       button(t("next"), 1, next),
     );
   }
-}
-
-/**
- * Render a text field that reloads the page.
- * @param label key of its label's text
- * @param parameter the parameter of the URL that has its value, unless that is `initial`
- */
-export function searchField(label, parameter, initial = "") {
-  const oninput = ({ target: { value } }) => {
-    setQuery({ [parameter]: value === initial ? null : value });
-    reload();
-  };
-  const value = route.query.get(parameter) ?? initial;
-  const typing = { spellcheck: "false", autocomplete: "off", autocapitalize: "off" };
-  return h(
-    "label",
-    { class: "filter" },
-    h("span", null, t(label)),
-    h("input", { type: "search", value, oninput, ...typing }),
-  );
 }
 
 /** Render an empty state with a command that creates the first entry. */
