@@ -94,6 +94,7 @@ def test_retry_covers_all_prefixes_and_names_what_it_may_not_retry(
     expect(counts(page)).to_have_text(["open3"])
     button, dialog = page.get_by_role("button", name="Retry all"), page.get_by_role("dialog")
     button.click()
+    expect(dialog).to_contain_text("Their keys start with “bank/” or “shop/”.")
     expect(dialog).to_contain_text("You lack the permission to retry 1 failing transaction")
     dialog.get_by_role("button", name="Retry").click()
     expect(page.locator("#said")).to_have_text("Retried 2 of 2.")

@@ -47,10 +47,11 @@ async function askToRetry(prefixes, saga) {
     isCounting = false;
   }
   if (page !== location.hash || isDialogOpen()) return; // the user has moved on
-  const { ids, forbidden } = failing;
+  const { ids, keys, forbidden } = failing;
   const others = forbidden > 0 && t("retry-all-forbidden", { n: forbidden });
   if (!ids.length) return announce(others || t("retry-all-none"));
-  const prefix = prefixes.map((text) => t("quoted", { text })).join(t("or"));
+  const used = prefixes.filter((one) => keys.some((key) => key?.startsWith(one)));
+  const prefix = used.map((text) => t("quoted", { text })).join(t("or"));
   const scope = [
     prefixes[0] && t("retry-all-prefix", { prefix }),
     saga && t("retry-all-saga", { saga }),
@@ -66,20 +67,22 @@ async function askToRetry(prefixes, saga) {
   });
 }
 
-/** Return the `ids` that the user may retry, and the number of `forbidden` ones. */
+/** Return the `ids` and `keys` that the user may retry, and the number of `forbidden` ones. */
 async function findFailing(prefixes, saga) {
-  const found = { ids: [], forbidden: 0 };
+  const all = [];
   let after = null;
   do {
     const query = { saga, problem: "failing", limit: MAX_LIMIT, after };
     const page = await fetchTransactions(prefixes, query);
-    for (const { id, key } of page.entries) {
-      if (mayRetry(key)) found.ids.push(id);
-      else found.forbidden += 1;
-    }
+    all.push(...page.entries.map(({ id, key }) => ({ id, key })));
     after = page.next;
   } while (after);
-  return found;
+  const allowed = all.filter(({ key }) => mayRetry(key));
+  return {
+    ids: allowed.map(({ id }) => id),
+    keys: allowed.map(({ key }) => key),
+    forbidden: all.length - allowed.length,
+  };
 }
 
 /** Retry until all are done, the user cancels, or a request fails. Another call continues. */
