@@ -71,16 +71,19 @@ def test_every_list_covers_all_prefixes(
     expect(names(page)).to_have_text([*locks[48:], f"{teams[2]}1", f"{teams[3]}1"])
 
 
-def test_pages_of_several_prefixes_miss_no_transaction(
+def test_pages_of_several_prefixes_have_each_transaction_once(
     window: Open, cluster: MemoryCluster, admin: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listing, "MAX_LISTED", 12)  # a node's page ends after four runs
     keys = [f"{'shop' if number % 5 else 'bank'}/steps/order/{number}" for number in range(15)]
     for key in keys:
         Run(admin, key, saga="")
-    page = visit(window(), cluster, "transactions?saga=order")
+    page = visit(window(), cluster, "transactions")
     sign_in(page, credential_of(admin, "ann", "read * bank/", "read * shop/"))
-    expect(names(page)).to_have_text(keys)
+    for start in range(0, 15, 5):
+        if start:
+            page.get_by_role("button", name="Next").click()
+        expect(names(page)).to_have_text(keys[start : start + 5])
 
 
 def test_retry_covers_all_prefixes_and_names_what_it_may_not_retry(
@@ -165,13 +168,17 @@ def test_rows_of_the_former_filter_disappear_while_the_node_is_slow_or_down(
     expect(names(page)).to_have_text(["a/1"])
     held: list[Route] = []
     slow = f"**/v1/{section}?*"
-    page.route(slow, lambda route: held.append(route))
+
+    def hold(route: Route) -> None:
+        held.append(route)
+
+    page.route(slow, hold)
     with page.expect_request(slow):
         pass  # a poll of the former filter, whose response arrives after the change
     page.get_by_label("Prefix").fill("b/")
     assert names(page).count() == counts(page).count() == 0
     with page.expect_request(lambda request: "prefix=b" in request.url):
-        for route in list(held):
+        for route in held.copy():
             route.continue_()
     assert names(page).count() == 0
     page.route("**/v1/**", lambda route: route.abort())

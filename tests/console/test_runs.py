@@ -1,5 +1,7 @@
 """The process, the error and the button to forget of a `Saga`'s run, in a real browser."""
 
+import re
+
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
@@ -151,6 +153,26 @@ def test_step_is_in_progress_only_while_a_worker_has_the_run(
     run.send("rollback")
     run.fail("a", "abort")
     expect(first).to_have_text(undo_fails)
+
+
+def test_relayed_run_is_queued_until_its_first_claim(
+    window: Open, raftcoord_cluster: MemoryCluster
+) -> None:
+    api = Caller(raftcoord_cluster)
+    begin = {"participants": ["a"], "timeout": 7_200, "ask": "in_order", "key": "steps/order/1"}
+    api("POST", "runs", body=begin | {"queued": True})
+    page = visit(window(), raftcoord_cluster, "transactions")
+    expect(page.locator("td .badge")).to_have_text("queued")
+    page.get_by_role("link", name="steps/order/1").click()
+    summary, step = page.locator(".summary"), page.locator(".timeline .badge")
+    expect(summary).to_contain_text("the timeout starts when a worker first claims the run")
+    expect(step).to_have_text("waits for a worker")
+    check_layout(page)
+    session = api("POST", "sessions", body={"ttl": 600})["id"]
+    api("POST", "runs:claim", body={"prefix": "steps/order/", "owner": "w", "session": session})
+    expect(summary.locator(".badge")).to_have_text("open")
+    expect(summary).to_contain_text(re.compile("Times out in[12] h"))
+    expect(step).to_have_text("in progress")
 
 
 @pytest.mark.parametrize("decision", RunWithHooks.HOOKS)
