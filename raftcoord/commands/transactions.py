@@ -52,6 +52,8 @@ class TransactionBounds:
     RETENTION: Final = 3_600_000
     """Default retention of a transaction."""
     RETENTION_MAX: Final = 2_592_000_000
+    REMEMBERED: Final = 3_024_000_000
+    """Retention of a transaction with `remember`: 35 days, which no caller can pass itself."""
     FORGOTTEN_COMMITS: Final = 100_000
     """Commits that operators may forget. Each leaves a permanent marker."""
 
@@ -213,6 +215,8 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
         for_workers: it is a run that its caller does not execute, so it is due at once.
         queued: it is a run from an outbox. Its timeout starts at its first claim, and it is
             rejected while its saga's window is full.
+        remember: without a `retention`, key and decision are kept for 35 days; see
+            `machine.transactions.remembered`.
 
     Errors: session-gone, guard-failed, transaction-exists, unknown-participant, limit-reached,
     malformed.
@@ -233,12 +237,13 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
     options: CallbackOptions | None = None
     for_workers: bool = False
     queued: bool = False
+    remember: bool = False
 
     def requested(self) -> "BeginTransaction":
         options = self.options and msgspec.structs.replace(self.options, trace={})
         chosen = None if options == CallbackOptions() else options
         return msgspec.structs.replace(
-            self, nonce=0, options=chosen, for_workers=False, queued=False
+            self, nonce=0, options=chosen, for_workers=False, queued=False, remember=False
         )
 
     def needs(self) -> Iterable[Need]:
