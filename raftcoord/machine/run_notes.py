@@ -39,6 +39,10 @@ class RunTimes(Struct, array_like=True, gc=False):
         idle_holders: holders since a function last ended or failed, including the current one.
         failures: `SagaRuns.failures` at its last release.
         is_locked_after_decision: its lock is known to have been granted since the decision.
+        granted: the last grant of its lock.
+        attempt_timeout: seconds that this holder allows each attempt; 0 if it has named none.
+        hung_since: the start of the longest attempt that one of the `deaths` has ended.
+        hung_for: milliseconds of that attempt.
     """
 
     prefixes: list[str]
@@ -55,6 +59,10 @@ class RunTimes(Struct, array_like=True, gc=False):
     idle_holders: int = 0
     failures: int = 0
     is_locked_after_decision: bool = False
+    granted: int = 0
+    attempt_timeout: float = 0.0
+    hung_since: int = 0
+    hung_for: int = 0
 
 
 _HEAD: Final = "run-notes"

@@ -155,6 +155,7 @@ export default {
   "problem.callbacks-fail": "{count} 个事务的步骤或回调持续失败；最早的是事务 {transaction}，参与者为 {participant}（{error}）：请修复该参与者；`raftcoord tx ls` 可查看全部错误",
   "problem.step-overdue": "{count} 个步骤、补偿或钩子运行时间过长；最久的是事务 {transaction}（{saga}）的 {step}，已在 {process} 中运行 {seconds}：请修复它所等待的服务，或停止该进程，由其他工作进程重试；如果确实需要这么久，请调高 health.max_step_age 或该 Saga 的 attempt_timeout",
   "problem.run-unattended": "{count} 个待执行的 Saga 没有工作进程接手；事务 {transaction}（{saga}）已在 {step} 等待 {seconds}：请为该 Saga 启动 `raftcoord worker`，或检查它的工作进程；如果工作进程只是定时运行，请调高 health.max_step_age",
+  "problem.runs-held-back": "{count} 个待执行的 Saga 因状态超出内存预算而无法开始第一个步骤；请修复 `raftcoord tx ls --problem any` 列出的 Saga，或用 `raftcoord budget set --memory SIZE` 增加空间",
   "problem.transaction-stays-open": "事务 {transaction} 已持续 {seconds} 未决：`raftcoord tx ls --state {state}` 可查看它和其他事务在等待什么",
   "problem.transaction-stays-committed": "事务 {transaction} 已提交 {seconds}，仍未得到确认：`raftcoord tx ls --state {state}` 可查看它和其他事务在等待什么",
   "problem.transaction-stays-undoing": "事务 {transaction} 已补偿 {seconds}，仍未得到确认：`raftcoord tx ls --state {state}` 可查看它和其他事务在等待什么",

@@ -148,6 +148,11 @@ PROBLEMS: Final = {
         " waited at {step} for {seconds}: start `raftcoord worker` for that saga, or check its"
         " workers; if they run only at intervals, raise health.max_step_age"
     ),
+    "runs-held-back": (
+        "due runs of sagas that cannot take their first step, because the state exceeds the memory"
+        " budget: {count}; repair the runs that `raftcoord tx ls --problem any` lists, or make room"
+        " with `raftcoord budget set --memory SIZE`"
+    ),
     "transaction-stays-open": "transaction {transaction} has been open " + _WAITS,
     "transaction-stays-committed": (
         "transaction {transaction} has been committed and unacknowledged " + _WAITS

@@ -4,6 +4,8 @@
 - `notes`: when each run last advanced, which the replicated state lacks.
 - `due_runs`: chooses the run for a claim, and lets claims wait for one.
 - `queue`: the runs of one saga, in the order in which they become due.
+- `lanes`: which due run goes first, and which ones a full cluster holds back.
+- `watchlist`: the runs that health must examine.
 - `names`: the keys of runs and the names of their locks.
 
 Nothing here is replicated. The gateway feeds this package with the events of each entry, and

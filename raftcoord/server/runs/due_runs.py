@@ -5,7 +5,7 @@ that choose the same run waste one command. A node has a queue only for the saga
 clients claim. It fills that from the table of transactions, and then follows `SagaRuns`.
 
 During a deployment, some workers lack a step. Each set of functions therefore has its own queue, in
-which a run that needs another function is due later.
+which a run that needs another function is due later. `lanes` chooses among a queue's due runs.
 
 Delays are computed from cluster time, but pass on the event loop's clock. They thus also end in a
 `MemoryCluster`, whose cluster time stands still.
@@ -22,9 +22,10 @@ from raftcoord.errors import LimitReached
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.flow.shared_limit import SharedLimit, too_many_waiters
+from raftcoord.server.runs.lanes import STARTED, Due, is_at_first_step, is_full, lane_of
 from raftcoord.server.runs.names import saga_prefixes
 from raftcoord.server.runs.notes import SagaRuns
-from raftcoord.server.runs.queue import Choice, Due, RunQueue
+from raftcoord.server.runs.queue import Choice, RunQueue
 from raftcoord.server.runs.schedule import first_handover
 
 MAX_VERSIONS: Final = 8
@@ -40,6 +41,8 @@ WOKEN_PER_TURN: Final = 64
 CLOSED_RECHECK: Final = 1.0
 """Seconds between checks of a run whose lock is closed, as after a restore. No event reports that
 it opens."""
+FULL_RECHECK: Final = 1.0
+"""Seconds between checks of whether a full cluster has room again. No event reports that."""
 TIMER_SLACK: Final = 0.001
 """Seconds by which a timer may fire early: uvloop rounds to milliseconds."""
 
@@ -66,6 +69,7 @@ class DueRuns:
         self._filling: asyncio.Task[None] | None = None
         self._freeing: deque[Iterator[None]] = deque()
         runs.on_change = self._changed
+        runs.on_unlock = self._unlocked
 
     def now(self) -> float:
         """Return the seconds on the clock of the queues."""
@@ -76,7 +80,7 @@ class DueRuns:
         self._skipped += seconds
         for queue in self._all():
             self._stop_timer(queue)
-            self._serve_at(queue, queue.first_time())
+            self._serve_at(queue, self._next_time(queue))
 
     # Queues.
 
@@ -188,6 +192,12 @@ class DueRuns:
                 for queue in versions.values():
                     queue.discard(number)
 
+    def _unlocked(self, number: int, prefixes: list[str]) -> None:
+        for prefix in prefixes:
+            if prefix in self._queues:
+                for queue in self._queues[prefix].values():
+                    queue.busy.end(number, self.now())
+
     def _schedule(
         self, queues: Iterable[RunQueue], number: int, due_since: float = math.inf
     ) -> None:
@@ -200,24 +210,26 @@ class DueRuns:
         now = self.now()
         delays = self._runs.handover_delays(number, record)
         failures = self._runs.failures(number, record)
+        lane = lane_of(record, is_failing=failures > 0 or self._runs.is_fruitless(number))
         for queue in queues:
             first, delay = first_handover(delays, record.decision, queue.steps)
             if self._machine.runs.is_closed(queue.prefix, number):
                 delay = max(delay, CLOSED_RECHECK)
             if first:
                 due = now + delay if delay else min(now, due_since)
-                queue.put(Due(due, number, first, failures))
+                queue.put(Due(due, number, first, failures, lane))
                 self._serve_at(queue, due)
 
     def take(self, queue: RunQueue) -> Due | None:
-        """Remove a run that is due and free, if there is one. Call `put_back` after its claim."""
+        """Remove a run that is due and free, if there is one. Call `settle` after its claim."""
         now = self.now() + TIMER_SLACK
+        holds_back = is_full(self._machine.budget)
         for _ in range(SKIPPED_PER_TURN):
-            due = queue.first()
-            if due is None or due.time > now:
+            if (due := queue.busy.choose(queue.firsts(is_full=holds_back), now)) is None:
                 break
             queue.discard(due.number)
             if self._machine.runs.is_free(queue.prefix, due.number) and self.is_current(due):
+                queue.busy.add(due.number, due.lane, now - TIMER_SLACK)
                 return due
             if self._has_no_holder(queue.prefix, due.number):
                 self._schedule([queue], due.number)
@@ -228,21 +240,43 @@ class DueRuns:
         record = self._machine.runs.unfinished(due.number)
         return record is not None and self._runs.failures(due.number, record) == due.failures
 
-    def put_back(self, queue: RunQueue, choice: Choice) -> None:
-        """Return a run to its place, unless it has been locked or queued again."""
-        if not isinstance(choice, Due) or choice.number in queue:
-            return
-        if self._has_no_holder(queue.prefix, choice.number):
-            queue.put(choice)
-            self._serve_at(queue, choice.time)
+    def is_held_back(self, number: int) -> bool:
+        """Return whether the cluster is too full for any process to claim a run."""
+        if not is_full(self._machine.budget):
+            return False
+        record = self._machine.runs.unfinished(number)
+        return record is not None and is_at_first_step(record)
+
+    def settle(self, queue: RunQueue, choice: Choice, claimed: int = 0) -> None:
+        """Note the outcome of a choice. Return an unclaimed run to its place, if it is still free.
+
+        Args:
+            claimed: the run that the claim has returned; 0 if it has none, or has failed.
+        """
+        if not isinstance(choice, Due):
+            if choice and claimed and self._machine.locks.table.get(f"{queue.prefix}{claimed}"):
+                queue.busy.add(claimed, STARTED, self.now())
+        elif choice.number != claimed:
+            queue.busy.cancel(choice.number)
+            if choice.number not in queue and self._has_no_holder(queue.prefix, choice.number):
+                queue.put(choice)
+                self._serve_at(queue, choice.time)
+
+    def _next_time(self, queue: RunQueue) -> float:
+        """Return the time before which `take` finds no run, unless a run changes."""
+        time = queue.first_time()
+        if time < math.inf and is_full(self._machine.budget):
+            return min(queue.first_time(is_full=True), max(time, self.now() + FULL_RECHECK))
+        return time
 
     # Claims.
 
     async def wait(self, queue: RunQueue, session: int, seconds: float, identity: str) -> Choice:
-        """Wait for a run to claim. Call `put_back` after that claim. Raises Overloaded."""
+        """Wait for a run to claim. Call `settle` after that claim. Raises Overloaded."""
         if not queue.has_waiters and (due := self.take(queue)) is not None:
             return due
-        if not queue.is_filled or queue.first_time() <= self.now():  # `take` skips only so many
+        next_time = self._next_time(queue)
+        if not queue.is_filled or next_time <= self.now():  # `take` skips only so many
             seconds = max(seconds, FIRST_WAIT)
         if seconds <= 0:
             return None
@@ -252,12 +286,12 @@ class DueRuns:
         timeout = self._loop.call_later(seconds, _time_out, future)
         queue.add_waiter(session, future)
         self.waiters += 1
-        self._serve_at(queue, queue.first_time())
+        self._serve_at(queue, next_time)
         try:
             return await future
         except asyncio.CancelledError:
             if future.done() and not future.cancelled():
-                self.put_back(queue, future.result())
+                self.settle(queue, future.result())
             raise
         finally:
             timeout.cancel()
@@ -268,7 +302,8 @@ class DueRuns:
 
     def announce(self, key: str, first_step: str) -> None:
         """Let a waiting claim share the entry of a run that is about to begin."""
-        if self.waiters and self._machine.transactions.stored.keys.get(key) is None:
+        is_new = self._machine.transactions.stored.keys.get(key) is None
+        if self.waiters and is_new and not is_full(self._machine.budget):
             for queue in self._of(saga_prefixes(key)):
                 if queue.knows(first_step) and queue.first_time() > self.now() and queue.wake(key):
                     return
@@ -295,8 +330,9 @@ class DueRuns:
             if not queue.has_waiters or (due := self.take(queue)) is None:
                 break
             if not queue.wake(due):
-                self.put_back(queue, due)
-        self._serve_at(queue, queue.first_time())
+                self.settle(queue, due)
+        if queue.has_waiters:
+            self._serve_at(queue, self._next_time(queue))
 
     # Notifications.
 

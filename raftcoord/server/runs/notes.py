@@ -8,12 +8,14 @@ A backup has no notes, and neither has a snapshot below feature level 10. The ch
 snapshot count from its time. Those ages are lower bounds; see `SagaRuns.unobserved`.
 
 A saga whose runs advance may still have no worker, because `Saga.run` executes its own run. But
-`run` takes the lock at once. Only a worker takes a run that has been waiting.
+`run` takes the lock at once. Only a worker takes a run that has been waiting. Queued runs also
+wait for newer ones, so for them it counts that a process has taken a run that was begun for workers.
 
 The schedule uses the same notes to keep a run from workers; see `Schedule.handover_delays`.
 """
 
 from collections.abc import Callable
+from itertools import chain
 from typing import Final, NamedTuple
 
 from raftcoord.machine.events import Event, LockReleased
@@ -21,6 +23,8 @@ from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.machine import PRIORITY_GRACE, Machine
 from raftcoord.machine.run_notes import RunNotes, RunTimes
 from raftcoord.machine.transactions.records import Transaction
+from raftcoord.machine.transactions.table import LISTED
+from raftcoord.server.runs.lanes import is_at_first_step
 from raftcoord.server.runs.names import FORGETTING, saga_prefixes
 from raftcoord.server.runs.schedule import (
     DELAYED_DEATHS,
@@ -30,6 +34,7 @@ from raftcoord.server.runs.schedule import (
     rest_after_death,
     rest_after_release,
 )
+from raftcoord.server.runs.watchlist import Watchlist
 from raftcoord.shared.saga_hooks import is_hook
 
 WAITED: Final = 10_000
@@ -67,16 +72,21 @@ class SagaRuns:
 
     Attributes:
         on_change: called with the id and the prefixes of a run that has changed or finished.
+        on_unlock: called with the same, before that, if the run has lost its holder or finished.
         schedule: that of the same runs.
+        watchlist: has each of them.
     """
 
     def __init__(self, machine: Machine, clock_lag: Callable[[], int]) -> None:
         self.on_change: Callable[[int, list[str]], None] = lambda number, prefixes: None
+        self.on_unlock: Callable[[int, list[str]], None] = lambda number, prefixes: None
         self.schedule = Schedule(machine, clock_lag)
+        self.watchlist = Watchlist()
         self._machine = machine
         self._clock_lag = clock_lag
         self._times: dict[int, RunTimes] = {}
         self._served: dict[str, int] = {}
+        self._served_new: dict[str, int] = {}
         self._complete_since = 0
 
     # Notifications.
@@ -105,8 +115,12 @@ class SagaRuns:
             self._times[number] = self._times_of(number)
             self._times[number].prefixes = prefixes
         elif self._machine.runs.unfinished(number) is None:
-            self.on_change(number, self._times.pop(number).prefixes)
+            prefixes = self._times.pop(number).prefixes
+            self.watchlist.remove(number)
+            self.on_unlock(number, prefixes)
+            self.on_change(number, prefixes)
             return None
+        self.watchlist.pending[number] = None
         return self._times[number]
 
     def _transaction_changed(self, event: Event) -> None:
@@ -147,6 +161,7 @@ class SagaRuns:
             self._granted(number, record, times, prefix)
         else:
             self._released(number, record, times, event.data)
+            self.on_unlock(number, times.prefixes)
             self.on_change(number, times.prefixes)
 
     def _granted(self, number: int, record: Transaction, times: RunTimes, prefix: str) -> None:
@@ -156,11 +171,14 @@ class SagaRuns:
         times.due = min(self.due(number, record)[0], now)
         times.idle_holders += 1
         times.is_locked_after_decision = record.decision is not None
-        if now - times.due >= WAITED and self.grant(number, [prefix]) is not None:
-            self._served.pop(prefix, None)
-            self._served[prefix] = now
-            if len(self._served) > MAX_SAGAS:
-                del self._served[next(iter(self._served))]
+        times.granted = now
+        if (grant := self.grant(number, [prefix])) is None:
+            return
+        times.attempt_timeout = attempt_timeout_of(grant) if grant.meta else 0.0
+        if now - times.due >= WAITED:
+            _note_latest(self._served, prefix, now)
+        elif times.holders == 1 and not times.grace:
+            _note_latest(self._served_new, prefix, now)
 
     def _released(
         self, number: int, record: Transaction, times: RunTimes, end: LockReleased
@@ -172,7 +190,8 @@ class SagaRuns:
             times.idle_holders = 0
         if end.reason == "released":
             if times.idle_holders:
-                times.rests_until = now + rest_after_release(times.idle_holders)
+                options = self._machine.transactions.options(number)
+                times.rests_until = now + rest_after_release(times.idle_holders, options)
             return
         times.idle_holders = 0
         if end.reason == "cancelled":  # no process has learned of that grant
@@ -180,7 +199,12 @@ class SagaRuns:
         if not self._has_deaths(number, record, times):
             times.deaths = 0
             times.first_death = now
+            times.hung_for = 0
         times.deaths += 1
+        began = _began(times.granted, times, self._backoffs(number, record))
+        if times.granted and now - began > times.hung_for:
+            times.hung_since = began
+            times.hung_for = now - began
         if times.deaths >= DELAYED_DEATHS:
             times.rests_until = now + rest_after_death(end.token, times.lease)
 
@@ -193,6 +217,8 @@ class SagaRuns:
         if notes is None:
             notes = RunNotes(self._machine.clock, times={}, served=self._served, entered={})
         self._complete_since, self._times, self._served, _ = notes
+        lists = self._machine.transactions.stored.lists
+        self.watchlist = Watchlist(chain.from_iterable(lists[state].rows for state in LISTED))
 
     def notes(self, entered: dict[int, int]) -> RunNotes:
         """Return the notes for a snapshot, together with `TransactionAges.entered`."""
@@ -227,6 +253,15 @@ class SagaRuns:
         """Return when a worker of a saga last took a run that had waited, or None."""
         return self._served.get(prefix)
 
+    def served_new(self, prefix: str) -> int | None:
+        """Return when a process last took a new run at once that was begun for workers, or None."""
+        return self._served_new.get(prefix)
+
+    def is_fruitless(self, number: int) -> bool:
+        """Return whether a run fails without a record: its holders die, or report nothing."""
+        times = self._times.get(number)
+        return times is not None and (times.idle_holders > 0 or times.deaths >= DELAYED_DEATHS)
+
     def unobserved(self, number: int) -> tuple[int, int] | None:
         """Return the span of a run's life that the notes miss, unless it has advanced since."""
         begun = self._machine.transactions.progress.table[number].begun
@@ -260,7 +295,7 @@ class SagaRuns:
         """Return the step or undo that the holder of a run's lock is executing."""
         times = self._times_of(number)
         backoffs = self._backoffs(number, record)
-        began = max(grant.since, times.advanced, *(failed for failed, _ in backoffs.values()))
+        began = _began(grant.since, times, backoffs)
         due = (
             name
             for name, (failed, end) in backoffs.items()
@@ -289,6 +324,18 @@ class SagaRuns:
         is_repeated = times.deaths >= REPEATED_DEATHS and self._has_deaths(number, record, times)
         return times.first_death if is_repeated else None
 
+    def hung_since(self, number: int, record: Transaction, max_age: float) -> int | None:
+        """Return the start of an attempt that was overdue when its holder died, or None.
+
+        It counts until the function succeeds or fails.
+
+        Args:
+            max_age: seconds that an attempt may take without an `attempt_timeout`; 0 for no limit.
+        """
+        times = self._times_of(number)
+        was_overdue = 0 < (times.attempt_timeout or max_age) < times.hung_for / 1000
+        return times.hung_since if was_overdue and self._has_deaths(number, record, times) else None
+
     def _has_deaths(self, number: int, record: Transaction, times: RunTimes) -> bool:
         """Return whether no function has succeeded or failed since `first_death`."""
         failures = (failed for failed, _ in self._backoffs(number, record).values())
@@ -300,7 +347,7 @@ class SagaRuns:
         since = advanced = begun = self._machine.transactions.progress.table[number].begun
         if begun < self._complete_since:
             since = self._complete_since
-            if not _is_at_first_step(self._machine.transactions.table[number]):
+            if not is_at_first_step(self._machine.transactions.table[number]):
                 advanced = since
         return RunTimes([], changed=since, advanced=advanced, due=since, retried=since)
 
@@ -318,7 +365,19 @@ class SagaRuns:
         return min(end, self._times_of(number).retried) if failure.retry_requests else end
 
 
-def _is_at_first_step(record: Transaction) -> bool:
-    """Return whether the replicated state shows that no function of a run has ended yet."""
-    has_voted = any(one.vote and not is_hook(one.name) for one in record.participants)
-    return record.decision is None and not has_voted
+def attempt_timeout_of(grant: Grant) -> float:
+    """Return the seconds that the holder allows each attempt, or 0. Any client can write `meta`."""
+    seconds = (grant.meta or {}).get("attempt_timeout")
+    return float(seconds) if type(seconds) in (int, float) and seconds and seconds > 0 else 0.0
+
+
+def _began(granted: int, times: RunTimes, backoffs: dict[str, tuple[int, int]]) -> int:
+    """Return when the holder of a grant began its current function."""
+    return max(granted, times.advanced, *(failed for failed, _ in backoffs.values()))
+
+
+def _note_latest(times: dict[str, int], prefix: str, now: int) -> None:
+    times.pop(prefix, None)
+    times[prefix] = now
+    if len(times) > MAX_SAGAS:
+        del times[next(iter(times))]

@@ -3,29 +3,12 @@
 import asyncio
 import math
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import chain
-
-from msgspec import Struct
 
 from raftcoord.machine.store.rows import clear_incrementally
 from raftcoord.machine.store.sorted_keys import SortedKeys
-
-
-class Due(Struct, frozen=True, order=True, gc=False):
-    """The next attempt of a run.
-
-    Attributes:
-        time: seconds, by `DueRuns.now`.
-        step: the participant whose function is due then.
-        failures: `SagaRuns.failures` when that was computed.
-    """
-
-    time: float
-    number: int
-    step: str
-    failures: int
-
+from raftcoord.server.runs.lanes import NEVER_HELD, BusyWorkers, Due, Lane
 
 Choice = Due | str | None
 """What ends a claim's wait: a due run, the key of a run that is about to begin, or the timeout."""
@@ -39,6 +22,7 @@ class RunQueue:
         identity: the one that has its place in `DueRuns.places`.
 
     Attributes:
+        busy: the runs that it has handed out, until they are finished or unlocked.
         used_at: event-loop time of its last claim.
         is_filled: whether it has the runs from before its creation.
         timer: serves its waiting claims at `fires_at`, by `DueRuns.now`.
@@ -51,13 +35,15 @@ class RunQueue:
         self.prefix = prefix
         self.steps = steps
         self.identity = identity
+        self.busy = BusyWorkers()
         self.used_at = 0.0
         self.is_filled = False
         self.timer: asyncio.Handle | None = None
         self.fires_at = math.inf
         self._current: dict[int, Due] = {}
         # A heap would keep replaced entries, and many timeouts at once replace all of them.
-        self._order: SortedKeys[Due] = SortedKeys()
+        self._lanes: list[SortedKeys[Due]] = [SortedKeys() for _ in Lane]
+        self._firsts: dict[Lane, Due] = {}
         self._waiting: OrderedDict[int, dict[asyncio.Future[Choice], None]] = OrderedDict()
 
     def knows(self, step: str) -> bool:
@@ -70,32 +56,49 @@ class RunQueue:
         return number in self._current
 
     def put(self, due: Due) -> None:
-        """Add a run, or replace its time."""
-        former = self._current.get(due.number, due)
+        """Add a run, or replace its time and lane."""
+        if (former := self._current.get(due.number)) is not None:
+            self._leave_lane(former)
         self._current[due.number] = due  # removing it first would make the dict resize
-        self._order.update([former, due], present=(due,))
+        self._lanes[due.lane].update([due], present=(due,))
+        if due < self._firsts.setdefault(due.lane, due):
+            self._firsts[due.lane] = due
 
     def discard(self, number: int) -> None:
         """Remove a run if it is in the queue."""
-        if (due := self._current.pop(number, None)) is not None:
-            self._order.update([due], present=())
+        if number in self._current:
+            self._leave_lane(self._current.pop(number))
+
+    def _leave_lane(self, due: Due) -> None:
+        lane = self._lanes[due.lane]
+        lane.update([due], present=())
+        if self._firsts[due.lane] == due:
+            if (following := next(lane.after(None), None)) is None:
+                del self._firsts[due.lane]
+            else:
+                self._firsts[due.lane] = following
 
     def clear(self) -> Iterator[None]:
         """Remove all runs. Return the steps that free their memory: 28 ms for 100,000 at once."""
-        freeing = chain(clear_incrementally(self._current), self._order.free_incrementally())
+        lanes = [lane.free_incrementally() for lane in self._lanes]
+        freeing = chain(clear_incrementally(self._current), *lanes)
+        self.busy = BusyWorkers()  # no event may report the end of those runs
         self._current = {}
-        self._order = SortedKeys()
+        self._lanes = [SortedKeys() for _ in Lane]
+        self._firsts = {}
         self.is_filled = False
         return freeing
 
-    def first(self) -> Due | None:
-        """Return the run that is due first."""
-        return next(self._order.after(None)) if self._current else None
+    def firsts(self, *, is_full: bool) -> Mapping[Lane, Due]:
+        """Return the run that is due first in each lane, without those that are held back."""
+        if is_full:
+            return {lane: due for lane, due in self._firsts.items() if lane in NEVER_HELD}
+        return self._firsts
 
-    def first_time(self) -> float:
-        """Return the time before which no run is due."""
-        first = self.first()
-        return math.inf if first is None else first.time
+    def first_time(self, *, is_full: bool = False) -> float:
+        """Return the time before which none of the `firsts` is due."""
+        firsts = self.firsts(is_full=is_full)
+        return min(firsts.values()).time if firsts else math.inf
 
     # Claims.
 

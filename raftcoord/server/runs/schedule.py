@@ -16,6 +16,7 @@ import math
 from collections.abc import Callable, Container
 from typing import Final
 
+from raftcoord.commands import CallbackOptions
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.run_notes import RunTimes
 from raftcoord.machine.transactions.failures import Failure
@@ -146,12 +147,14 @@ def first_handover(
     return first, shortest
 
 
-def rest_after_release(idle_holders: int) -> int:
+def rest_after_release(idle_holders: int, options: CallbackOptions) -> int:
     """Return how long a run rests after this many holders in a row have achieved nothing.
 
-    A worker that stops does that once. One whose votes are rejected would do it for ever.
+    A worker whose reports of failures are rejected does that for ever, so the run's backoff
+    applies. But a worker that stops looks the same, and must not delay a run by a long backoff.
     """
-    return round(1000 * Backoff().interval(idle_holders))
+    own = Backoff.of(options).interval(idle_holders)
+    return round(1000 * min(own, Backoff().interval(idle_holders)))
 
 
 def rest_after_death(token: int, lease: int) -> int:

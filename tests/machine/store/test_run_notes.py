@@ -82,12 +82,17 @@ def test_stored_form_is_frozen() -> None:
         idle_holders=10,
         failures=11,
         is_locked_after_decision=True,
+        granted=15,
+        attempt_timeout=0.5,
+        hung_since=16,
+        hung_for=17,
     )
+    stored = [["p"], 1, 2, 3, 4, 5, 6, None, 7, 8, 9, 10, 11, True, 15, 0.5, 16, 17]
     machine = with_a_run()
     machine.run_notes = lambda: RunNotes(12, times={1: times}, served={"p": 13}, entered={1: 14})
     for frame in (
         ["run-notes", [["complete-since", 12]]],
-        ["run-times", [[1, [["p"], 1, 2, 3, 4, 5, 6, None, 7, 8, 9, 10, 11, True]]]],
+        ["run-times", [[1, stored]]],
         ["served-sagas", [["p", 13]]],
         ["transaction-times", [[1, 14]]],
     ):

@@ -31,6 +31,7 @@ STILL_WORKING: Final = frozenset(("the response status was 202", "the response w
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")
+_FailureRows = list[Mapping[tuple[int, str], Callback | Failure]]
 
 
 class OwedHandoff(NamedTuple):
@@ -88,6 +89,8 @@ class Surveyor:
         self._last: tuple[Handoffs, Failures] | None = None
         self._valid_until = 0.0
         self._runs = RunSurveyor()
+        self._failures = Failures(0, 0, None, [])
+        self._failure_rows: _FailureRows = [{}, {}]
 
     async def survey(
         self, gateway: Gateway, health: HealthConfig, *, must_be_complete: bool = False
@@ -104,13 +107,22 @@ class Surveyor:
         async with self._running:
             if self._last is None or now() >= self._valid_until:
                 handoffs = await _handoffs(gateway, health.max_handoff_age)
-                self._last = handoffs, await _failures(machine)
-                members, callbacks = machine.rings.handoff, machine.transactions.callbacks
-                rows = (
-                    len(members.incarnations) + len(callbacks.table) + len(callbacks.failures.table)
-                )
+                rows = len(machine.rings.handoff.incarnations) + await self._scan_failures(machine)
+                self._last = handoffs, self._failures
                 self._valid_until = now() + rows // ROWS_PER_SECOND
             return Backlog(*self._last, runs)
+
+    async def _scan_failures(self, machine: Machine) -> int:
+        """Update the failures, and return the number of rows that this has scanned."""
+        callbacks = machine.transactions.callbacks
+        tables: _FailureRows = [callbacks.table.rows, callbacks.failures.table.rows]
+        # A change replaces a record, so this compares only pointers while participants wait.
+        if tables == self._failure_rows:
+            return 0
+        copies: _FailureRows = [dict(table) for table in tables]
+        self._failures = await _failures(copies)
+        self._failure_rows = copies
+        return sum(map(len, copies))
 
 
 async def _handoffs(gateway: Gateway, max_age: float) -> Handoffs:
@@ -139,12 +151,7 @@ def poller_status(meta: Meta | None) -> dict[str, Any] | None:
     return status if isinstance(status, dict) and "keys" in status else None
 
 
-async def _failures(machine: Machine) -> Failures:
-    callbacks = machine.transactions.callbacks
-    tables: list[Mapping[tuple[int, str], Callback | Failure]] = [
-        callbacks.table.rows,
-        callbacks.failures.table.rows,
-    ]
+async def _failures(tables: _FailureRows) -> Failures:
     failing = 0
     numbers: set[int] = set()
     ids: set[int] = set()

@@ -301,6 +301,8 @@ def _saga_problems(runs: StalledRuns, may_read: MayRead) -> Iterator[HealthProbl
         yield HealthProblem(
             code, count=stalled.count, transaction=number, seconds=run.seconds, **names
         )
+    if runs.held_back:
+        yield HealthProblem("runs-held-back", count=runs.held_back)
 
 
 def _transaction_problems(context: HealthSources) -> Iterator[HealthProblem]:

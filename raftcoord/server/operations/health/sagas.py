@@ -1,18 +1,20 @@
 """Survey of the `Saga` runs that stand still: a function runs for long, or no worker takes the run.
 
 A due run is not unattended while it waits behind other runs of its saga. That is so if a worker has
-taken a waiting run within the threshold, or still advances one that has been due for longer.
+taken a waiting run within the threshold, or still advances one that has been due for longer. A
+queued run also waits behind new ones. A run that a full cluster holds back is counted by itself.
 """
 
 import asyncio
+import math
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from raftcoord.machine.locks.events import SIMPLE_OWNER
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.transactions.records import Transaction
-from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.gateway.gateway import Gateway
+from raftcoord.server.runs.notes import attempt_timeout_of
 from raftcoord.shared.saga_hooks import is_hook
 
 RUNS_PER_BATCH: Final = 500
@@ -68,11 +70,13 @@ class StalledRuns(NamedTuple):
         overdue: runs whose step, undo or hook has been running for too long.
         unattended: due runs that no worker takes.
         uncertain: number of other runs that may be either, because their ages are lower bounds.
+        held_back: number of other due runs that have waited too long, because the cluster is full.
     """
 
     overdue: Stalled
     unattended: Stalled
     uncertain: int = 0
+    held_back: int = 0
 
 
 class RunSurveyor:
@@ -100,8 +104,9 @@ class RunSurveyor:
 
     async def _refresh(self, gateway: Gateway, max_age: float) -> None:
         survey = _Survey(gateway, max_age)
-        lists = gateway.machine.transactions.stored.lists
-        numbers = [number for state in LISTED for number in lists[state].rows]
+        while gateway.saga_runs.watchlist.resume(survey.due_before, RUNS_PER_BATCH):  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        numbers = list(gateway.saga_runs.watchlist.pending)
         for start in range(0, len(numbers), RUNS_PER_BATCH):
             if start:
                 await asyncio.sleep(0)
@@ -112,41 +117,69 @@ class RunSurveyor:
 
 
 class _Survey:
-    """State of one scan."""
+    """State of one scan.
+
+    Attributes:
+        due_before: a run without a holder has waited too long if it was due before this time.
+    """
 
     def __init__(self, gateway: Gateway, max_age: float) -> None:
         self._machine = gateway.machine
         self._runs = gateway.saga_runs
+        self._is_held_back = gateway.due_runs.is_held_back
         self._now = gateway.machine.clock + gateway.clock_lag()
         self._max_age = max_age
+        self.due_before = self._now - 1000 * max_age if max_age > 0 else -math.inf
         self._overdue = Stalled()
-        self._waiting: dict[tuple[str, ...], Stalled] = {}
+        self._waiting: dict[tuple[tuple[str, ...], bool], Stalled] = {}
         self._busy: set[str] = set()
         self._uncertain = 0
+        self._held_back = 0
 
     def examine(self, number: int) -> None:
-        """Count a transaction if it is a run that stands still."""
+        """Count a transaction if it is a run that stands still. Postpone one that only waits."""
         record = self._machine.transactions.table.get(number)
         if record is None or not (prefixes := self._runs.prefixes(number, record)):
+            self._runs.watchlist.remove(number)
             return
         grant = self._runs.grant(number, prefixes)
-        since = self._runs.repeated_since(number, record)
-        limit = max(self._max_age, (grant and _attempt_timeout(grant)) or 0)
-        if since is not None and self._max_age > 0 and limit < (age := self._age(since)):
+        repeated = self._runs.repeated_since(number, record)
+        limit = max(self._max_age, attempt_timeout_of(grant) if grant else 0)
+        if repeated is not None and self._max_age > 0 and limit < (age := self._age(repeated)):
             _, step = self._runs.due(number, record)
-            self._overdue.add(StalledRun(age, number, prefixes[0], step, _owner(grant)))
+            process = "one process after another" if grant is None else _owner(grant)
+            self._overdue.add(StalledRun(age, number, prefixes[0], step, process))
             return
+        if (hung := self._runs.hung_since(number, record, self._max_age)) is not None:
+            _, step = self._runs.due(number, record)
+            process = "a process that has died" if grant is None else _owner(grant)
+            self._overdue.add(StalledRun(self._age(hung), number, prefixes[0], step, process))
         if grant is None:
-            due, step = self._runs.due(number, record)
-            if 0 < self._max_age < (age := self._age(due)):
-                waiting = self._waiting.setdefault(tuple(prefixes), Stalled())
-                waiting.add(StalledRun(age, number, prefixes[0], _awaited(record, step)))
-            else:
-                self._count_if_uncertain(number, self._max_age)
-            return
+            may_be_overdue = repeated is not None or hung is not None
+            self._examine_unlocked(number, record, prefixes, may_be_overdue=may_be_overdue)
+        elif hung is None:
+            self._examine_locked(number, record, grant)
+
+    def _examine_unlocked(
+        self, number: int, record: Transaction, prefixes: list[str], *, may_be_overdue: bool
+    ) -> None:
+        due, step = self._runs.due(number, record)
+        if due >= self.due_before:
+            self._count_if_uncertain(number, self._max_age)
+            span = self._runs.unobserved(number)
+            may_be_uncertain = span is not None and self._age(span[1]) <= self._max_age
+            if not (may_be_overdue or may_be_uncertain):
+                self._runs.watchlist.postpone(number, due)
+        elif self._is_held_back(number):
+            self._held_back += 1
+        else:
+            waiting = self._waiting.setdefault((tuple(prefixes), record.is_queued), Stalled())
+            waiting.add(StalledRun(self._age(due), number, prefixes[0], _awaited(record, step)))
+
+    def _examine_locked(self, number: int, record: Transaction, grant: Grant) -> None:
         saga = grant.name.removesuffix(str(number))
         step, began, due = self._runs.execution(number, record, grant)
-        attempt_limit = _attempt_timeout(grant) or self._max_age
+        attempt_limit = attempt_timeout_of(grant) or self._max_age
         if 0 < attempt_limit < (age := self._age(began)):
             self._overdue.add(StalledRun(age, number, saga, step, _owner(grant)))
             return
@@ -163,16 +196,18 @@ class _Survey:
     def result(self) -> StalledRuns:
         """Return the stalled runs, without those that wait for busy workers."""
         unattended = Stalled()
-        for prefixes, waiting in self._waiting.items():
-            if waiting.longest is not None and not any(map(self._is_draining, prefixes)):
+        for (prefixes, is_queued), waiting in self._waiting.items():
+            is_draining = any(self._is_draining(saga, is_queued=is_queued) for saga in prefixes)
+            if waiting.longest is not None and not is_draining:
                 unattended.add(waiting.longest, waiting.ids)
         self._overdue.ids.sort()
         unattended.ids.sort()
-        return StalledRuns(self._overdue, unattended, self._uncertain)
+        return StalledRuns(self._overdue, unattended, self._uncertain, self._held_back)
 
-    def _is_draining(self, saga: str) -> bool:
-        served = self._runs.served(saga)
-        return saga in self._busy or (served is not None and self._age(served) <= self._max_age)
+    def _is_draining(self, saga: str, *, is_queued: bool) -> bool:
+        served = self._runs.served(saga), self._runs.served_new(saga) if is_queued else None
+        is_served = any(time is not None and time >= self.due_before for time in served)
+        return is_served or saga in self._busy
 
     def _age(self, time: int) -> float:
         return (self._now - time) / 1000
@@ -185,13 +220,5 @@ def _awaited(record: Transaction, participant: str) -> str:
     return next((name for name in record.missing() if not is_hook(name)), participant)
 
 
-def _owner(grant: Grant | None) -> str:
-    if grant is None:
-        return "one process after another"
+def _owner(grant: Grant) -> str:
     return SIMPLE_OWNER if grant.simple else grant.holder.owner
-
-
-def _attempt_timeout(grant: Grant) -> float | None:
-    """Return the seconds that the holder allows each attempt. Any client can write the `meta`."""
-    seconds = (grant.meta or {}).get("attempt_timeout")
-    return seconds if type(seconds) in (int, float) and seconds and seconds > 0 else None
