@@ -14,7 +14,7 @@ wait for newer ones, so for them it counts that a process has taken a run that w
 The schedule uses the same notes to keep a run from workers; see `Schedule.handover_delays`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -91,13 +91,19 @@ class SagaRuns:
 
     # Notifications.
 
-    def begun(self, number: int) -> None:
-        """Note the begin of a transaction in the last entry."""
+    def begun(self, number: int, following: Sequence[Event]) -> None:
+        """Note the begin of a transaction in the last entry.
+
+        Args:
+            following: that entry's next event, if it has one.
+        """
         if (times := self._observe(number)) is not None:
             times.holders = 0
             times.grace = LEFT_TO_CALLER
             times.rests_until = self._entry_time() + times.grace
-            self.on_change(number, times.prefixes)
+            # A run that was begun for workers would be scheduled twice, for 1 % of its cost.
+            if not (following and following[0] == Event("transaction.due", str(number), None)):
+                self.on_change(number, times.prefixes)
 
     def note(self, event: Event) -> None:
         """Note one of the `TRANSACTION_CHANGES`, or a grant or release, of the last entry."""
@@ -143,6 +149,8 @@ class SagaRuns:
 
     def _is_first_retry(self, number: int) -> bool:
         transactions = self._machine.transactions
+        if not transactions.callbacks.failures.table.rows:
+            return False
         failures = transactions.callbacks.failures.of(number, transactions.table[number].names())
         return any(failure.retry_requests == 1 for failure in failures.values())
 
@@ -158,21 +166,25 @@ class SagaRuns:
         record = self._machine.transactions.table[number]
         if event.kind == "lock.granted":
             times.lease = event.data.reply.expires_in
-            self._granted(number, record, times, prefix)
+            self._granted(number, record, times, prefix, event.data.reply.token)
         else:
             self._released(number, record, times, event.data)
             self.on_unlock(number, times.prefixes)
             self.on_change(number, times.prefixes)
 
-    def _granted(self, number: int, record: Transaction, times: RunTimes, prefix: str) -> None:
+    def _granted(
+        self, number: int, record: Transaction, times: RunTimes, prefix: str, token: int
+    ) -> None:
         now = self._entry_time()
         if times.holders is not None:
             times.holders += 1
-        times.due = min(self.due(number, record)[0], now)
+        may_have_rested = times.deaths or self._machine.transactions.callbacks.failures.table.rows
+        times.due = min(self.due(number, record)[0], now) if may_have_rested else times.changed
         times.idle_holders += 1
         times.is_locked_after_decision = record.decision is not None
         times.granted = now
-        if (grant := self.grant(number, [prefix])) is None:
+        grant = self._machine.locks.grants.table.get(token)
+        if grant is None or grant.meta == FORGETTING:
             return
         times.attempt_timeout = attempt_timeout_of(grant) if grant.meta else 0.0
         if now - times.due >= WAITED:

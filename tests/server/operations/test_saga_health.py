@@ -168,10 +168,32 @@ def test_due_runs_are_reported_until_a_worker_takes_one(node: Node) -> None:
 
 
 def test_run_of_a_dead_process_counts_from_the_end_of_its_lock(node: Node) -> None:
-    node.begin().take()
-    node.cluster.advance(3_600)
+    node.begin().take(ttl=LIMIT)
+    node.cluster.advance(LIMIT)
     assert node.after(LIMIT) == {}
     assert list(node.after(1)) == [UNATTENDED]
+
+
+@pytest.mark.parametrize("end", [lambda run: run.succeed("a"), lambda run: run.fail("a")])
+@pytest.mark.parametrize(("meta", "ttl"), [({}, LIMIT + 1), ({"attempt_timeout": 5}, 6)])
+def test_step_stays_overdue_after_its_worker_has_died(
+    node: Node, meta: dict[str, int], ttl: int, end: Any
+) -> None:
+    run = node.begin()
+    run.take(ttl, **meta)
+    assert node.after(ttl)[OVERDUE]["process"] == "a process that has died"
+    load_snapshot(node.cluster, has_notes=True)
+    assert [list(node.after(LIMIT / 2)) for _ in range(2)] == [[OVERDUE]] * 2
+    assert set(node.after(1)) == {OVERDUE, UNATTENDED}
+    run.take(**meta)
+    assert node.after(1)[OVERDUE]["seconds"] == ttl + LIMIT + 2
+    end(run)
+    assert node.after(1) == {}
+
+
+def test_death_within_a_long_attempt_timeout_is_no_problem(node: Node) -> None:
+    node.begin().take(2 * LIMIT, attempt_timeout=3 * LIMIT)
+    assert node.after(2 * LIMIT) == {}
 
 
 @pytest.mark.parametrize("decision", [None, "abort"])

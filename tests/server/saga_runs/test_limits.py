@@ -8,7 +8,8 @@ import pytest
 from raftcoord.server.routes.transactions.runs import MAX_PREFIX, MAX_STEPS
 from raftcoord.server.runs import due_runs
 from raftcoord.server.runs.due_runs import IDLE_QUEUE, MAX_VERSIONS
-from raftcoord.server.runs.queue import Due, RunQueue
+from raftcoord.server.runs.lanes import Due
+from raftcoord.server.runs.queue import RunQueue
 from tests.server.saga_runs.helpers import PREFIX, Cluster, in_cluster, number_of
 
 
@@ -79,9 +80,9 @@ def test_queue_keeps_one_entry_for_each_run_and_frees_them_in_steps() -> None:
         for number in numbers:
             queue.put(Due(time + 1 / number, number, "a", 0))
     queue.discard(numbers[-1])
-    assert queue.first() == Due(3 + 1 / numbers[-2], numbers[-2], "a", 0)
+    assert [*queue.firsts(is_full=False).values()] == [Due(3 + 1 / numbers[-2], numbers[-2], "a", 0)]
     freeing = queue.clear()
-    assert (queue.first(), 1 in queue) == (None, False)
+    assert (queue.firsts(is_full=False), 1 in queue) == ({}, False)
     assert len(list(freeing)) > 10
 
 
