@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import wraps
 from itertools import count
 from typing import Any
@@ -79,8 +79,8 @@ class Cluster:
     async def open_session(self, ttl: float = DAY) -> int:
         return (await self.post("/v1/sessions", {"ttl": ttl}))["id"]
 
-    async def begin(self, steps: str = "a", path: str = "/v1/runs", **fields: Any) -> int:
-        """Begin a run with one step for each letter."""
+    async def begin(self, steps: Iterable[str] = "a", path: str = "/v1/runs", **fields: Any) -> int:
+        """Begin a run with these steps, such as one for each letter."""
         body = {"participants": [*steps], "timeout": DAY, "ask": "in_order"}
         return (await self.post(path, {**body, "key": f"{PREFIX}{next(self._keys)}", **fields}))[
             "id"
