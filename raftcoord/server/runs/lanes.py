@@ -35,7 +35,7 @@ SHORTEST_TURN: Final = 0.001
 
 
 class Lane(IntEnum):
-    """The kind of a run that waits. `BEGUN` and `STARTED` are served as one, as are the steps."""
+    """The kind of a run that waits. First steps have their own lanes, so as to be held back."""
 
     BEGUN = 0
     """It is healthy, and has completed a step or is decided."""

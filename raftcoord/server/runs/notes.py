@@ -9,7 +9,7 @@ snapshot count from its time. Those ages are lower bounds; see `SagaRuns.unobser
 
 A saga whose runs advance may still have no worker, because `Saga.run` executes its own run. But
 `run` takes the lock at once. Only a worker takes a run that has been waiting. Queued runs also
-wait for newer ones, so for them it counts that a process has taken a run that was begun for workers.
+wait behind newer ones, so for them any take of a run that was begun for workers shows a worker.
 
 The schedule uses the same notes to keep a run from workers; see `Schedule.handover_delays`.
 """

@@ -49,7 +49,8 @@ async def shares(cluster: Cluster, workers: list[dict[str, Any]]) -> dict[str, f
         run, end = None, cluster.due_runs.now() + SPAN
         while cluster.due_runs.now() < end:
             run = run or await cluster.claim(owner, wait=1, **fields)
-            spent[kind := kind_of(run)] += SECONDS[kind]
+            kind = kind_of(run)
+            spent[kind] += SECONDS[kind]
             await asyncio.sleep(SECONDS[kind])
             if kind == "healthy":
                 await cluster.begin(meta={"kind": kind})

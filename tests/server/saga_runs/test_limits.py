@@ -80,7 +80,9 @@ def test_queue_keeps_one_entry_for_each_run_and_frees_them_in_steps() -> None:
         for number in numbers:
             queue.put(Due(time + 1 / number, number, "a", 0))
     queue.discard(numbers[-1])
-    assert [*queue.firsts(is_full=False).values()] == [Due(3 + 1 / numbers[-2], numbers[-2], "a", 0)]
+    assert [*queue.firsts(is_full=False).values()] == [
+        Due(3 + 1 / numbers[-2], numbers[-2], "a", 0)
+    ]
     freeing = queue.clear()
     assert (queue.firsts(is_full=False), 1 in queue) == ({}, False)
     assert len(list(freeing)) > 10
