@@ -77,11 +77,20 @@ async def test_waiting_claim_is_idle_until_there_is_room(
     take = due_runs.DueRuns.take
     monkeypatch.setattr(due_runs.DueRuns, "take", lambda *it: checks.append(it) or take(*it))
     cluster.node.entries.clear()
-    assert (await cluster.post("/v1/runs", NEW))["type"] == "limit-reached"
     await asyncio.sleep(10 * FULL_RECHECK)
-    assert (claim.done(), len(sent(cluster.node.entries)), len(checks)) == (False, 1, 10)
+    assert (claim.done(), len(sent(cluster.node.entries)), len(checks)) == (False, 0, 10)
     await fill(cluster, 100)
     assert await cluster.seconds_until(claim) <= FULL_RECHECK
+
+
+@in_cluster()
+async def test_begin_wakes_no_claim(cluster: Cluster) -> None:
+    await fill(cluster, 110)
+    await cluster.waiting()
+    cluster.node.entries.clear()
+    assert (await cluster.post("/v1/runs", NEW))["type"] == "limit-reached"
+    await cluster.sleep()
+    assert len(sent(cluster.node.entries)) == 1
 
 
 @in_cluster()

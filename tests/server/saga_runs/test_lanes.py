@@ -102,6 +102,7 @@ async def test_run_that_shares_the_entry_of_its_begin_occupies_a_worker(cluster:
 
 @in_cluster()
 async def test_run_of_a_failed_claim_occupies_no_worker(cluster: Cluster) -> None:
+    assert await cluster.claim() is None  # creates the queue
     await begin(cluster, "step", 2)
     run = await cluster.claim("caller", id=(await begin(cluster, "healthy", 2))[0])
     rejected = await cluster.step(run, "z", owner="caller", next=True)
