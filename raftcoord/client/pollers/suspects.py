@@ -16,7 +16,7 @@ from raftcoord.client.rings.cache import RingCache
 from raftcoord.errors import UnknownVersion, VersionForgotten
 
 MAX_ANNOUNCED: Final = 256
-SUSPECTS_BYTES: Final = 1_800
+SUSPECTS_BYTES: Final = 1_300
 """What the status and `MAX_ANNOUNCED` ids leave of the 4,096 bytes of a member's meta."""
 ID_BYTES: Final = 5
 GROUP_BYTES: Final = 12

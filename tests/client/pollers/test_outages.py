@@ -64,6 +64,7 @@ def test_killer_is_named_and_held_back_until_it_is_due(driver, monkeypatch, is_w
             await d.until(lambda: statuses(d.cluster)[0]["failing"] == 1)
             error = "key acme: 3 workers in a row have died during its round"
             assert statuses(d.cluster)[0]["error"] == error
+            assert statuses(d.cluster)[0]["failing_keys"] == ["acme"]
             assert not tenants.began["acme"]
             tenants.hanging.add("acme")
             later = probation.time() + probation.MAX_DELAY

@@ -209,5 +209,6 @@ def test_largest_record_fits_beside_the_largest_status_and_keeps_the_gravest(gro
     crashes = CrashRecord(list(ids[:MAX_ANNOUNCED]), suspects).encoded()
     status = dict.fromkeys(("keys", "failing", "overdue"), 10**9)
     status |= {"listing_fails": True, "error": "😀" * member.MAX_ERROR}
+    status["failing_keys"] = member.MAX_FAILING_KEYS * ["k" * member.MAX_KEY]
     assert meta_problem({"poller": status, "crashes": crashes}) is None
     assert ids[500] in CrashRecord.of({"meta": {"crashes": crashes}}).suspects
