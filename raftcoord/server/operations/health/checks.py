@@ -16,7 +16,13 @@ from raftcoord.machine.transactions.table import LISTED
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.health.access import credential_expiries
-from raftcoord.server.operations.health.backlog import Backlog, Failures, Handoffs, backup_age
+from raftcoord.server.operations.health.backlog import (
+    Backlog,
+    Failures,
+    Handoffs,
+    IdlePoller,
+    backup_age,
+)
 from raftcoord.server.operations.health.capacity import (
     NEARLY_FULL,
     Capacity,
@@ -31,6 +37,8 @@ from raftcoord.server.operations.health_problems import HealthProblem
 from raftcoord.server.operations.leader.members import members_of
 from raftcoord.shared.kinds import Kind
 
+MAX_POLLER_GAP: Final = 300.0
+"""Seconds for which a poller may have no worker, as in the alert `RaftcoordPollerUnattended`."""
 MIN_KEY_REACH: Final = 4 * 86_400
 """Seconds. Payment services repeat a webhook for up to three days."""
 
@@ -63,11 +71,8 @@ def problems_of(
     Args:
         caller: the identity whose permissions decide which names are shown; None shows all.
     """
-    status, machine, access = context.status(), context.machine, context.machine.access
-
-    def may_read(kind: Kind, name: str) -> bool:
-        return caller is None or not access.begun or access.allows(caller, Need("read", kind, name))
-
+    status, machine = context.status(), context.machine
+    may_read = partial(_may_read, machine, caller)
     return [
         *problems(status, machine.alarms),
         *_tolerance_problems(status),
@@ -81,6 +86,11 @@ def problems_of(
         *_share_problems(context, status.id, caller),
         *_backup_problems(machine, context.health.max_backup_age),
     ]
+
+
+def _may_read(machine: Machine, caller: str | None, kind: Kind, name: str) -> bool:
+    access = machine.access
+    return caller is None or not access.begun or access.allows(caller, Need("read", kind, name))
 
 
 def warnings_of(machine: Machine) -> list[HealthProblem]:
@@ -112,6 +122,18 @@ def saga_warnings(runs: StalledRuns, node: str) -> list[HealthProblem]:
     if not runs.uncertain:
         return []
     return [HealthProblem("run-ages-unknown", node=node, count=runs.uncertain)]
+
+
+def poller_warnings(
+    machine: Machine, pollers: list[IdlePoller], caller: str | None
+) -> list[HealthProblem]:
+    """Return a warning if pollers have had no worker for longer than a restart takes."""
+    idle = [poller for poller in pollers if poller.seconds >= MAX_POLLER_GAP]
+    if not idle:
+        return []
+    ring, seconds = idle[0]
+    name = ring if _may_read(machine, caller, "rings", ring) else HIDDEN
+    return [HealthProblem("pollers-unattended", count=len(idle), poller=name, seconds=seconds)]
 
 
 def transaction_warnings(context: HealthSources, node: str) -> list[HealthProblem]:
