@@ -16,10 +16,11 @@ from raftcoord.machine.store.alarms import Alarm
 from raftcoord.machine.transactions.remembered import RememberedKeys
 from raftcoord.server.connections.admission import Admission
 from raftcoord.server.flow.standbys import Standbys
-from raftcoord.server.operations.health import processor
+from raftcoord.server.operations.health import checks, processor
 from raftcoord.server.operations.health.backlog import IdlePoller
 from raftcoord.server.operations.health.checks import disk_warnings, poller_warnings, problems
 from raftcoord.server.operations.health.processor import ProcessorMonitor, Usage
+from raftcoord.server.operations.health.sagas import Stalled, StalledRuns
 from raftcoord.server.operations.health.shares import FullShare
 from raftcoord.server.operations.health_problems import TEMPLATES, HealthProblem
 from raftcoord.server.operations.leader.disk_monitor import DiskMonitor
@@ -68,6 +69,7 @@ def test_a_check_can_report_each_declared_problem(
     every_damage_problem()
     problems(status(foreign=("n3",), too_old=("n2",)), [])
     poller_warnings(Machine(), [IdlePoller("tenants", 300)], None)
+    list(checks._saga_problems(StalledRuns(Stalled(), Stalled(), held_back=1), lambda *_: True))
     every_certificate_problem(tmp_path)
     monkeypatch.setattr(RememberedKeys, "reach", lambda _: 0)
     for every in (
