@@ -18,6 +18,8 @@ RECONNECT: Final = 1.0
 """Seconds from the end of a connection to the next attempt."""
 POLL: Final = 0.1
 """Seconds between reads of the outbox. A sender that executes NOTIFY cannot be prepared."""
+DELIVERY: Final = 1.0
+"""Seconds after which a delivery ends, so that a backlog delays no recovery."""
 
 
 class Findings(NamedTuple):
@@ -50,7 +52,7 @@ def follow(
     """
     from raftcoord.contrib.sql import recovery
 
-    jobs = recovery.Recovery(client, connection, prefix)
+    jobs = recovery.Recovery(client, connection, prefix, limit=DELIVERY)
     while True:
         found = jobs.run(POLL)  # a slow receiver must delay no others
         new = [part for part in found if part not in reported]

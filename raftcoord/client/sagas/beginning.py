@@ -1,21 +1,30 @@
 """The begin of a run."""
 
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any, NamedTuple
 
 from raftcoord.client.options import TrackedOptions
-from raftcoord.client.transactions import begin_tracked, post_begin
+from raftcoord.client.sagas.previous_release import is_unknown
+from raftcoord.client.transactions import Post, begin_tracked, post_begin
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.stream import Response
-from raftcoord.errors import MethodNotAllowed, NotFound, UpgradeUnfinished
+from raftcoord.errors import Malformed, MethodNotAllowed, NotFound, UpgradeUnfinished
 
 
 class NewRun(NamedTuple):
-    """The arguments with which a run begins, as for `Client.saga`."""
+    """The arguments with which a run begins, as for `Client.saga`.
+
+    Attributes:
+        queued: the timeout starts at the first claim, and the saga's window must have room.
+        ignore_window: a queued run begins even if the window is full.
+    """
 
     urls: dict[str, None]
     timeout: float
     options: TrackedOptions
+    queued: bool = False
+    ignore_window: bool = False
 
 
 def begin_run(
@@ -26,6 +35,9 @@ def begin_run(
     Args:
         for_workers: the caller does not execute the run, so a worker may take it at once.
     """
+    post: Post = _post_for_workers if for_workers else post_begin
+    if new.queued:
+        post = partial(_post_queued, ignore_window=new.ignore_window)
     return begin_tracked(
         connection,
         new.urls,
@@ -33,8 +45,20 @@ def begin_run(
         "in_order",
         new.timeout,
         any_participants=True,
-        post=_post_for_workers if for_workers else post_begin,
+        post=post,
     )
+
+
+async def _post_queued(
+    connection: ClusterConnection, body: dict[str, Any], *, ignore_window: bool
+) -> Response:
+    fields = {"queued": True, "ignore_window": ignore_window}
+    try:
+        return await _post_for_workers(connection, body | fields)
+    except Malformed as error:
+        if not is_unknown(error, *fields):
+            raise
+    return await _post_for_workers(connection, body)
 
 
 async def _post_for_workers(connection: ClusterConnection, body: dict[str, Any]) -> Response:

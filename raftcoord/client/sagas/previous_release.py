@@ -1,8 +1,11 @@
-"""The next functions of a run, for a process that meets a node of 0.8.0.
+"""What a worker or a relay does when it meets a node of 0.8.0.
 
 Such a node sends no `calls`. Nodes are upgraded before workers, but they can also be rolled back,
 and a worker that stopped then would let its runs time out. The node's `step` and `next_in` are
 enough to go on safely, at the price of a read after each function.
+
+It also rejects a relay's `queued` and `parts`, so the relay repeats the request without them. The
+run's timeout then starts at once, and the list has all committed transactions.
 
 Each response is judged by itself, so the process notices an upgraded node at once.
 """
@@ -11,6 +14,7 @@ import logging
 from functools import cache
 
 from raftcoord.client.sagas.backoff import View
+from raftcoord.errors import Malformed
 from raftcoord.shared.results import Call
 from raftcoord.shared.saga_hooks import is_hook_of
 
@@ -31,6 +35,11 @@ def calls_in(view: View) -> list[Call]:
         Call(participant=name, due_in=parts[name].get("failure", {}).get("next_in", 0.0))
         for name in names
     ]
+
+
+def is_unknown(error: Malformed, *names: str) -> bool:
+    """Return whether a node has rejected a request for one of these fields or parameters."""
+    return error.fields.get("field") in names
 
 
 @cache

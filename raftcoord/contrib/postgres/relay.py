@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import json
 import math
+import time
 from typing import Final
 
 from raftcoord.client import Client
 from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg
 from raftcoord.contrib.postgres.schema import DURABLE
+from raftcoord.contrib.sql.cursor import Cursor, Moment
 from raftcoord.contrib.sql.delivery import REJECTIONS, reason
 from raftcoord.contrib.sql.operations import records
 from raftcoord.contrib.sql.operations.driver import Rows
@@ -47,35 +49,48 @@ def has_table(db: Psycopg, table: str) -> bool:
     return db.query_alone(query, f"raftcoord.{table}") == [(True,)]
 
 
-def now_if_used(db: Psycopg, table: str) -> float | None:
-    """Return the database's time in seconds, or None if the table is missing or has no pages.
+def now_if_used(db: Psycopg, table: str) -> Moment | None:
+    """Return the database's state, or None if the table is missing or has no pages.
 
     Such a table needs no rights: SETUP also creates it if it is not used.
     """
-    query = "select date_part('epoch', now()) where pg_relation_size(to_regclass(%s)) > 0"
+    query = (
+        "select date_part('epoch', now()), txid_current_snapshot()::text"
+        " where pg_relation_size(to_regclass(%s)) > 0"
+    )
     rows = db.query_alone(query, f"raftcoord.{table}")
-    return rows[0][0] if rows else None
+    return Moment(*rows[0]) if rows else None
 
 
-def deliver(client: Client, db: Psycopg, *, rejected: bool = False) -> list[Sent]:
+def deliver(
+    client: Client,
+    db: Psycopg,
+    cursor: Cursor | None = None,
+    *,
+    limit: float = math.inf,
+    rejected: bool = False,
+) -> list[Sent]:
     """Pass the messages that are waiting now to the cluster, and return those that it accepted.
 
     Args:
+        cursor: that of the last delivery. Default: read from the start.
+        limit: seconds after which it claims no further batch.
         rejected: retry the rejected messages instead, until a whole batch is rejected again.
     """
-    start = now_if_used(db, "outbox")
+    end = time.monotonic() + limit
+    if (start := now_if_used(db, "outbox")) is None:
+        return []
+    cursor = cursor or Cursor(-math.inf)
+    cursor.begin(start)
     sent: list[Sent] = []
-    position = -math.inf
-    while start is not None:
+    while True:
         with db.replicated(), db.explain_rights("outbox"):
-            rows = db.query_alone(_CLAIM, rejected, position, start, BATCH, CLAIM)
+            rows = db.query_alone(_CLAIM, rejected, cursor.position, start.time, BATCH, CLAIM)
+        cursor.advance(rows[0][3] if len(rows) == BATCH else start.time)
         accepted = _submit(client, db, rows) if rows else []
         sent += accepted
-        if len(rows) < BATCH or (rejected and not accepted):
-            break
-        # The index keeps the entries of deleted rows until a vacuum. Start the next scan past them.
-        position = rows[0][3]
-    return sent
+        if len(rows) < BATCH or (rejected and not accepted) or time.monotonic() >= end:
+            return sent
 
 
 def _submit(client: Client, db: Psycopg, rows: Rows) -> list[Sent]:

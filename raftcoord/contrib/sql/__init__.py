@@ -26,6 +26,8 @@ This package has the course of each function, and no SQL of any one database. Th
 - `operations`: what a database must supply.
 - `orms`: SQLAlchemy's and Django's connections, and their state in these transactions.
 - `delivery`: passes the outbox to the cluster.
+- `cursor`: where a delivery starts to read.
+- `held_rows`: the rows of sagas whose window is full.
 - `clean_up`: deletes old rows.
 - `responses`: a step's HTTP response.
 - `identity`: the cluster id in the names of prepared parts.

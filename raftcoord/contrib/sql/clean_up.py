@@ -5,9 +5,10 @@ Each generator here yields after a slice.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection, Iterable, Iterator
 from datetime import timedelta
-from itertools import chain
+from itertools import chain, takewhile
 from typing import Any, Final
 
 from raftcoord.client import Client
@@ -29,11 +30,31 @@ ROWS_PER_RUN: Final = 10_000
 """Most old steps, and most unused orders, that one clean-up handles."""
 CHECKS_PER_RUN: Final = 1_000
 """Old rows of each table that a clean-up with a prefix examines. Each costs a request."""
+RECHECK: Final = 3_600.0
+"""Seconds until such a clean-up asks again for the transaction of a marker that it has kept."""
 
 
-def listed(client: Client, state: str, key_prefix: str = "") -> Iterator[dict[str, Any]]:
-    """Yield the transactions in this state whose keys have the prefix."""
-    return chain.from_iterable(each_page(client, "transactions", state=state, prefix=key_prefix))
+class KeptMarkers:
+    """The old markers whose transactions a relay has recently found unfinished or unreadable."""
+
+    def __init__(self) -> None:
+        self._gids: set[str] = set()
+        self._since = time.monotonic()
+
+    def recent(self) -> set[str]:
+        """Return their names, as a set to which the caller adds."""
+        if time.monotonic() > self._since + RECHECK:
+            self._gids = set()
+            self._since = time.monotonic()
+        return self._gids
+
+
+def listed(
+    client: Client, state: str, key_prefix: str = "", **filters: str
+) -> Iterator[dict[str, Any]]:
+    """Yield the transactions in this state whose keys have the prefix, by rising id."""
+    pages = each_page(client, "transactions", state=state, prefix=key_prefix, **filters)
+    return chain.from_iterable(pages)
 
 
 def orders(records: Records) -> Iterator[None]:
@@ -52,12 +73,18 @@ def steps(client: Client, records: Records, key_prefix: str) -> Iterator[None]:
     # The extra hour collects rows, so that most runs need not list the transactions.
     if not records.old_steps(cluster, STEP_RETENTION + timedelta(hours=1), 1):
         return
+    limit = CHECKS_PER_RUN if key_prefix else ROWS_PER_RUN
+    # The lists end there, before the runs that a backlog or an outage has piled up since.
+    highest = max(records.old_steps(cluster, STEP_RETENTION, limit), default=0)
     # Open ones first: a transaction that is decided meanwhile is in a later list. The lists serve
     # all slices, because a transaction that begins later has no old row.
     states = () if key_prefix else ("open", "committed", "undoing", "lost")
-    pending = {record["id"] for state in states for record in listed(client, state)}
-    for _ in range(0, CHECKS_PER_RUN if key_prefix else ROWS_PER_RUN, SLICE):
-        numbers = records.old_steps(cluster, STEP_RETENTION, SLICE)
+    pending: set[int] = set()
+    for state in states:
+        ids = (record["id"] for record in listed(client, state))
+        pending.update(takewhile(lambda number: number <= highest, ids))
+    for _ in range(0, limit, SLICE):
+        numbers = [n for n in records.old_steps(cluster, STEP_RETENTION, SLICE) if n <= highest]
         ended = _ended(client, set(numbers)) if key_prefix else set(numbers) - pending
         keep = set(numbers) - ended
         records.expire_steps(cluster, STEP_RETENTION, SLICE, keep=keep, delete=ended)
@@ -78,12 +105,15 @@ def markers(parts: Parts, prefix: str, kept: Collection[str]) -> Iterator[None]:
             return
 
 
-def ended_markers(client: Client, parts: Parts, prefix: str) -> Iterator[None]:
+def ended_markers(client: Client, parts: Parts, prefix: str, kept: KeptMarkers) -> Iterator[None]:
     """Delete the old markers with this prefix whose transactions are known to have ended."""
-    for gids in _slices(complete(parts.old_markers(prefix, MARKER_RETENTION, CHECKS_PER_RUN))):
+    skipped = kept.recent()
+    old = complete(parts.old_markers(prefix, MARKER_RETENTION, CHECKS_PER_RUN))
+    for gids in _slices([gid for gid in old if gid not in skipped]):
         numbers = {gid: int(gid.removeprefix(prefix).partition(":")[0]) for gid in gids}
         ended = _ended(client, set(numbers.values()))
         complete(parts.delete_markers([gid for gid in gids if numbers[gid] in ended]))
+        skipped.update(gid for gid in gids if numbers[gid] not in ended)
         yield
 
 

@@ -6,6 +6,7 @@ rolled back. It remembers a committed one until each part is known to have commi
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
 from datetime import timedelta
@@ -15,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from raftcoord.client import Client, Misused
 from raftcoord.client.extensions import request
 from raftcoord.client.options import Duration
+from raftcoord.client.sagas.previous_release import is_unknown
 from raftcoord.contrib.sql import clean_up, databases, delivery
 from raftcoord.contrib.sql.blocking import complete, entered
 from raftcoord.contrib.sql.identity import PREFIX, cluster_in, gid_of, prefix_of
@@ -27,7 +29,7 @@ from raftcoord.contrib.sql.operations.parts import (
 )
 from raftcoord.contrib.sql.operations.portable import Portable
 from raftcoord.contrib.sql.two_phase.stages import acknowledge, acknowledge_abort
-from raftcoord.errors import Forbidden, Forgotten, OutcomeLost, UnknownTransaction
+from raftcoord.errors import Forbidden, Forgotten, Malformed, OutcomeLost, UnknownTransaction
 from raftcoord.shared import arguments
 
 ORPHAN_AGE: Final = timedelta(minutes=5)
@@ -85,6 +87,9 @@ def recover(
     this cluster's clients have prepared, and creates no tables. Run it regularly; several processes
     may do so concurrently. If one dies, another takes over its messages after 10 seconds. The
     result has at most 100 rejected rows of each table.
+
+    Rows of a `Saga` whose window in the cluster is full stay in the outbox, and are not in the
+    result. A later call passes them on, once workers have finished some of its runs.
 
     Each committed part leaves a marker row for some days, by which the relay tells it from a part
     that was rolled back by hand. The relay deletes only the markers of its own cluster, and the
@@ -150,17 +155,23 @@ class Recovery:
 
     Args:
         key_prefix: the `prefix` of `recover`.
+        limit: seconds after which a delivery leaves the rest of a table to the next one.
 
     Attributes:
         refusal: why the last `run` could not finish prepared parts, such as a missing privilege.
     """
 
-    def __init__(self, client: Client, connection: Any, key_prefix: str = "") -> None:
+    def __init__(
+        self, client: Client, connection: Any, key_prefix: str = "", *, limit: float = math.inf
+    ) -> None:
         self.refusal: Misused | None = None
         self._client = client
         self._db = databases.blocking(connection, begins=True)
         self._records = self._db.records()
         self._key_prefix = key_prefix
+        self._limit = limit
+        self._delivery = delivery.Delivery(client, self._records, limit)
+        self._kept_markers = clean_up.KeptMarkers()
         self._slices: Iterator[None] | None = None
         """The rest of a clean-up. A later `run` lets it go on."""
 
@@ -174,7 +185,7 @@ class Recovery:
         with self._reporting_loss():
             found, old_markers = self._recover_parts(records.check())
             records.maintain()
-            sent = records.relay(client, rejected=True) + delivery.deliver(client, records, wait)
+            sent = records.relay(client, self._limit, rejected=True) + self._delivery.deliver(wait)
             found += [Part(*message) for message in sent]
             found += [Part(key, 0, "", "rejected") for key in records.rejections()]
         if self._slices is None:
@@ -185,7 +196,7 @@ class Recovery:
     def deliver(self, wait: float) -> list[Part]:
         """Pass new messages and sagas to the cluster."""
         with self._reporting_loss():
-            sent = delivery.deliver(self._client, self._records, wait)
+            sent = self._delivery.deliver(wait)
         return [Part(*message) for message in sent]
 
     def clean_up(self) -> bool:
@@ -203,7 +214,7 @@ class Recovery:
         if parts is None:
             return [], iter(())
         try:
-            return complete(_recover_parts(self._client, parts, self._key_prefix))
+            return complete(_recover_parts(self._client, parts, self._key_prefix, self._kept_markers))
         except Misused as error:
             if error.fields.get("reason") != "setup":
                 raise
@@ -212,7 +223,7 @@ class Recovery:
 
 
 async def _recover_parts(
-    client: Client, parts: Parts, key_prefix: str
+    client: Client, parts: Parts, key_prefix: str, kept_markers: clean_up.KeptMarkers
 ) -> tuple[list[Part], Iterator[None]]:
     prefix = prefix_of(client)
     status = request(client, "GET", "/v1/status").value
@@ -226,7 +237,7 @@ async def _recover_parts(
     waiting = _unacknowledged(client, prefix, key_prefix)
     found += await _reconcile(client, parts, prefix, here, waiting, last_inherited)
     if key_prefix:
-        old_markers = clean_up.ended_markers(client, parts, prefix)
+        old_markers = clean_up.ended_markers(client, parts, prefix, kept_markers)
     else:
         old_markers = clean_up.markers(parts, prefix, kept=waiting)
     # Both passes find a part that was listed, but is stranded.
@@ -293,8 +304,14 @@ class _Waiting(NamedTuple):
 
 def _unacknowledged(client: Client, prefix: str, key_prefix: str) -> dict[str, _Waiting]:
     """Return the parts that the cluster is waiting for, in any database, by name."""
+    try:
+        committed = list(clean_up.listed(client, "committed", key_prefix, parts="true"))
+    except Malformed as error:
+        if not is_unknown(error, "parts"):
+            raise
+        committed = list(clean_up.listed(client, "committed", key_prefix))
     waiting = {}
-    for record in clean_up.listed(client, "committed", key_prefix):
+    for record in committed:
         locations = locations_in(record)
         for participant, entry in record["participants"].items():
             if not entry["acked"]:

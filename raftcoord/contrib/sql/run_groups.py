@@ -25,7 +25,7 @@ from raftcoord.client import Client, Misused, extensions
 from raftcoord.client.sagas.beginning import NewRun, begin_run
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.contrib.sql.operations.records import BATCH, ClaimedRow
-from raftcoord.errors import Malformed, OutcomeUnknown, RaftcoordError
+from raftcoord.errors import LimitReached, Malformed, OutcomeUnknown, RaftcoordError
 
 GROUP: Final = BATCH // 4
 """Rows that are marked and sent at once. A row of a backlog then costs 0.04 log entries."""
@@ -53,6 +53,11 @@ class Attempt:
     error: Exception | None = None
 
     @property
+    def has_no_room(self) -> bool:
+        """Whether the cluster has rejected the run because its saga's window is full."""
+        return isinstance(self.error, LimitReached) and self.error.fields.get("reason") == "window"
+
+    @property
     def has_surely_failed(self) -> bool:
         """Whether the cluster has not executed the request, and never will."""
         if isinstance(self.error, Misused):  # the client was closed, perhaps after it had sent it
@@ -62,43 +67,52 @@ class Attempt:
 
 def next_group(waiting: Sequence[Unsent], limit: int) -> list[Unsent]:
     """Return the first row, and the later ones whose runs may begin together with its run."""
-    if not _is_new_run(waiting[0].row):
+    if not is_new_run(waiting[0].row):
         return [waiting[0]]
     by_key: dict[str, Unsent] = {}
     for unsent in waiting:
         if unsent.row.kind != "run":
             continue  # a program that adds a message with each run must get full groups too
-        if len(by_key) == limit or not _is_new_run(unsent.row):
+        if len(by_key) == limit or not is_new_run(unsent.row):
             break
         # A later row with the same key waits for another group, or it might overtake the first.
         by_key.setdefault(unsent.request["key"], unsent)
     return list(by_key.values())
 
 
-def _is_new_run(row: ClaimedRow) -> bool:
+def is_new_run(row: ClaimedRow) -> bool:
+    """Return whether a row is for a `Saga`, and no attempt can have begun its run."""
     return row.kind == "run" and not row.age
 
 
-def begin_together(client: Client, attempts: Sequence[Attempt]) -> None:
-    """Make the attempts concurrently. Each has its outcome as soon as the client knows it."""
+def begin_together(client: Client, attempts: Sequence[Attempt], *, in_doubt: bool) -> None:
+    """Make the attempts concurrently. Each has its outcome as soon as the client knows it.
+
+    Args:
+        in_doubt: an earlier attempt may begin these runs too. They must not wait for room in the
+            window, or the cluster could forget that attempt.
+    """
     try:
         connection = extensions.connection_in_background(client)
-        extensions.run_in_background(client, _begin_all(connection, attempts))
+        extensions.run_in_background(client, _begin_all(connection, attempts, in_doubt=in_doubt))
     except Misused as error:
         for attempt in attempts:
             if attempt.view is None and attempt.error is None:
                 attempt.error = error
 
 
-async def _begin_all(connection: ClusterConnection, attempts: Sequence[Attempt]) -> None:
-    await asyncio.gather(*(_begin(connection, attempt) for attempt in attempts))
+async def _begin_all(
+    connection: ClusterConnection, attempts: Sequence[Attempt], *, in_doubt: bool
+) -> None:
+    await asyncio.gather(*(_begin(connection, attempt, in_doubt=in_doubt) for attempt in attempts))
 
 
-async def _begin(connection: ClusterConnection, attempt: Attempt) -> None:
+async def _begin(connection: ClusterConnection, attempt: Attempt, *, in_doubt: bool) -> None:
     request = attempt.unsent.request
     options: Any = {name: request[name] for name in request.keys() - {"urls", "timeout"}}
+    new = NewRun(request["urls"], request["timeout"], options, queued=True, ignore_window=in_doubt)
     try:
-        beginning = begin_run(connection, NewRun(request["urls"], request["timeout"], options))
+        beginning = begin_run(connection, new)
     except RaftcoordError as error:
         attempt.error = error
         return
