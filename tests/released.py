@@ -6,7 +6,8 @@ import shutil
 import subprocess
 import sys
 import tarfile
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from functools import cache
 from io import BytesIO
 from pathlib import Path
@@ -108,6 +109,31 @@ def _extract(commit: str, cache_name: str, *paths: str) -> Path:
                 raise
             shutil.rmtree(aside)
     return folder
+
+
+_NODE = """
+import sys
+from raftcoord import __version__
+from raftcoord.testing import MemoryCluster
+with MemoryCluster() as cluster:
+    print(cluster.address, __version__, flush=True)
+    sys.stdin.read()
+"""
+
+
+@contextmanager
+def released_node(release: Release) -> Iterator[list[str]]:
+    """Run a node of a release, and provide its address and its version."""
+    build = released_build(release)
+    with subprocess.Popen(
+        [sys.executable, "-c", _NODE],
+        cwd=build,
+        env=os.environ | {"PYTHONPATH": str(build)},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as process:
+        yield process.stdout.readline().split()
 
 
 def output_of(build: Path, *arguments: str | Path) -> Any:

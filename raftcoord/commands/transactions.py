@@ -213,6 +213,7 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
         for_workers: it is a run that its caller does not execute, so it is due at once.
         queued: it is a run from an outbox. Its timeout starts at its first claim, and it is
             rejected while its saga's window is full.
+        ignore_window: a queued run is not rejected for that reason.
 
     Errors: session-gone, guard-failed, transaction-exists, unknown-participant, limit-reached,
     malformed.
@@ -233,12 +234,13 @@ class BeginTransaction(Command, frozen=True, tag="transaction.begin"):
     options: CallbackOptions | None = None
     for_workers: bool = False
     queued: bool = False
+    ignore_window: bool = False
 
     def requested(self) -> "BeginTransaction":
         options = self.options and msgspec.structs.replace(self.options, trace={})
         chosen = None if options == CallbackOptions() else options
         return msgspec.structs.replace(
-            self, nonce=0, options=chosen, for_workers=False, queued=False
+            self, nonce=0, options=chosen, for_workers=False, queued=False, ignore_window=False
         )
 
     def needs(self) -> Iterable[Need]:

@@ -1,8 +1,5 @@
 """Commands name the version of a node that is too old for them."""
 
-import os
-import subprocess
-import sys
 from collections.abc import Iterator
 
 import pytest
@@ -10,31 +7,14 @@ from click.testing import CliRunner
 
 from raftcoord.cli import main
 from tests.cli.helpers import run
-from tests.released import FIRST, V0_7_0, V0_8_0, released_build
-
-NODE = """
-import sys
-from raftcoord import __version__
-from raftcoord.testing import MemoryCluster
-with MemoryCluster() as cluster:
-    print(cluster.address, __version__, flush=True)
-    sys.stdin.read()
-"""
+from tests.released import FIRST, V0_7_0, V0_8_0, released_node
 
 
 @pytest.fixture
 def node(request: pytest.FixtureRequest) -> Iterator[list[str]]:
     """Run a node of a release, and provide its address and its version."""
-    build = released_build(request.param)
-    with subprocess.Popen(
-        [sys.executable, "-c", NODE],
-        cwd=build,
-        env=os.environ | {"PYTHONPATH": str(build)},
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-    ) as process:
-        yield process.stdout.readline().split()
+    with released_node(request.param) as started:
+        yield started
 
 
 @pytest.mark.slow

@@ -139,7 +139,8 @@ def saga(
     Args:
         connection, order, prefix: as for `send`, which also has the same errors.
         urls: as for `Client.saga`, or a `Saga`. That has its own prefix, timeout, retention and
-            options, and its steps run in its workers.
+            options, and its steps run in its workers. Its timeout starts when a worker first takes
+            the run.
         meta: as for `Client.saga`. For a `Saga`, it is the `data` of `Saga.run`.
         key: only with a `Saga`: as for `Saga.run`. The returned key is the whole one, such as
             "steps/refund/41". If the key already names a run, nothing begins: the row is a

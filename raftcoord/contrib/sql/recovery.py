@@ -214,7 +214,9 @@ class Recovery:
         if parts is None:
             return [], iter(())
         try:
-            return complete(_recover_parts(self._client, parts, self._key_prefix, self._kept_markers))
+            return complete(
+                _recover_parts(self._client, parts, self._key_prefix, self._kept_markers)
+            )
         except Misused as error:
             if error.fields.get("reason") != "setup":
                 raise

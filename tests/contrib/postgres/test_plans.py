@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from psycopg import Connection
 
-from raftcoord.client import Client, Message
+from raftcoord.client import Client, Message, Saga
 from raftcoord.contrib import postgres, sql
 from raftcoord.contrib.postgres import relay
 from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg
@@ -17,6 +17,7 @@ from raftcoord.contrib.sql import clean_up, recovery
 from raftcoord.contrib.sql.identity import prefix_of
 from raftcoord.testing import MemoryCluster
 from tests.contrib.harness.servers import Server
+from tests.contrib.sql.backlogs import limit_windows
 from tests.released import RELEASES, V0_3_0, V0_4_0, released_build
 
 ROWS, BATCH = 4_000, 10
@@ -173,3 +174,31 @@ def test_a_backlog_in_one_order_is_read_in_batches_and_then_left_alone(
     assert max(rows_read()) == relay.BATCH
     query = "select count(*) from raftcoord.queue where due < at + interval '10 s'"
     assert db.execute(query).fetchall() == [(1,)]
+
+
+@pytest.mark.parametrize("analyze", [False, True])
+def test_held_rows_are_moved_in_batches_and_then_left_alone(
+    db: Connection, raftcoord_client: Client, monkeypatch: pytest.MonkeyPatch, analyze: bool
+) -> None:
+    limit_windows(monkeypatch, 1)
+    saga = Saga("order")
+    saga.step(print, name="note")
+    with db.transaction():
+        sql.saga(db, saga, key="NUMBER")
+    db.execute(
+        "insert into raftcoord.queue (key, kind, arguments)"
+        " select n, kind, replace(arguments::text, 'NUMBER', n::text)::json"
+        f" from raftcoord.queue, generate_series(1, {ROWS}) n"
+    )
+    if analyze:
+        db.execute("analyze raftcoord.queue")
+    plans = record_plans(db)
+    for most in relay.BATCH, 1:
+        plans.clear()
+        recovery.Recovery(raftcoord_client, db).deliver(0)
+        assert most == max(
+            scan["Actual Loops"] * (scan["Actual Rows"] + scan.get("Rows Removed by Filter", 0))
+            for plan in plans
+            for scan in scans(plan["Plan"])
+        )
+    assert sql.backlog(db).ready == ROWS

@@ -8,6 +8,7 @@ import pytest
 
 from raftcoord.client import Client, Saga
 from raftcoord.contrib import sql
+from raftcoord.machine.transactions.windows import RUN_WEIGHT, Windows
 from tests.contrib.sql.databases import Database
 from tests.contrib.sql.receivers import Outbox
 
@@ -35,6 +36,13 @@ class Backlog(Outbox):
 
     def work(self) -> None:
         self.saga.work(self.client, once=True)
+
+
+def limit_windows(patch: pytest.MonkeyPatch, runs: int) -> None:
+    """Let each saga's window hold this many small runs, up to about 10."""
+    require_room = Windows.require_room
+    free = 2 * (runs * RUN_WEIGHT - 1)
+    patch.setattr(Windows, "require_room", lambda self, record, _: require_room(self, record, free))
 
 
 @pytest.fixture

@@ -148,6 +148,16 @@ def test_command_fails_only_above_the_max_age(outbox: Outbox) -> None:
     assert HOUR <= json.loads(late.stdout)["age"] < 2 * HOUR
 
 
+@on("postgres", "sqlite")
+def test_check_fails_for_a_rejected_row(outbox: Outbox) -> None:
+    sql.send(outbox.db, FORBIDDEN)
+    outbox.db.commit()
+    assert outbox.outcomes() == ["rejected"]
+    assert command(outbox.database.url()).exit_code == 0
+    check = command(outbox.database.url(), "--max-age", "1h")
+    assert (check.exit_code, "1 rows are rejected" in check.stderr) == (1, True)
+
+
 @pytest.mark.parametrize(
     ("dsn", "status", "text"),
     [

@@ -13,7 +13,7 @@ from chaos.mutation.patching import patched
 from raftcoord.contrib.postgres.records import PostgresRecords
 from raftcoord.contrib.sql import delivery, run_groups
 from raftcoord.contrib.sql.operations.portable_records import PortableRecords
-from tests.contrib.sql.backlogs import backlog
+from tests.contrib.sql.backlogs import backlog, limit_windows
 from tests.contrib.sql.databases import on
 
 __all__ = ["backlog"]
@@ -118,6 +118,29 @@ def test_a_prompt_relay_begins_each_run_once(raftcoord_cluster, backlog):
 
 def test_a_relay_after_the_retention_rejects_at_most_one_group(raftcoord_cluster, backlog):
     assert die_at_each_point(raftcoord_cluster, backlog, pause=7_200) == GROUP
+
+
+@on("sqlite", "postgres")
+def test_a_death_at_a_full_window_loses_and_cancels_no_run(raftcoord_cluster, backlog, monkeypatch):
+    limit_windows(monkeypatch, 2)
+    for point in count():
+        backlog.seen.clear()
+        backlog.add_runs(range(5))
+        with pytest.MonkeyPatch.context() as patch, suppress(Died):
+            patch.setattr(delivery, "GROUP", GROUP)
+            death = Death(patch, point)
+            backlog.recover()
+            backlog.recover()  # it probes the window
+        backlog.outcomes()
+        assert backlog.marked() == 0, "a row in doubt is held back"
+        raftcoord_cluster.advance(7_200)
+        for _ in range(3):
+            backlog.work()
+            backlog.recover()
+        assert (sorted(backlog.seen), backlog.rows()) == (list(range(5)), [])
+        if not death.has_happened:
+            assert point > 20
+            break
 
 
 @on("sqlite")

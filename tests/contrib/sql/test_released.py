@@ -5,9 +5,11 @@ This build continues from those of every release, and the latest release from th
 
 import pytest
 
-from raftcoord.client import GuardFailed, Saga
+from raftcoord.client import Client, GuardFailed, Saga
 from raftcoord.contrib import sql
 from tests.cluster.harness import wait_for
+from tests.contrib.harness.parts import dying_before_the_acknowledgement
+from tests.contrib.sql.backlogs import limit_windows
 from tests.contrib.sql.banks import WITHDRAWAL, each_xa
 from tests.contrib.sql.databases import DAY, age, execute, on
 from tests.contrib.sql.programs import DO, UNDO, apply, count_rows, effects
@@ -19,6 +21,7 @@ from tests.released import (
     latest_release,
     output_of,
     released_build,
+    released_node,
 )
 
 each_release = each_release_since(V0_6_0)
@@ -187,6 +190,32 @@ def test_the_release_relays_the_new_row_of_a_saga(database, run_released, raftco
     db.commit()
     (sent,) = map(sql.Part._make, run_released("result = sql.recover(client, db, wait=0)"))
     check_run(raftcoord_client, sent, key)
+
+
+@latest_release
+@on("mariadb", "sqlite")
+def test_the_release_relays_held_rows(database, run_released, raftcoord_client, monkeypatch):
+    limit_windows(monkeypatch, 1)
+    db = database.connect()
+    sql.setup(db)
+    for number in range(3):
+        sql.saga(db, order_saga(), meta={"n": number})
+    db.commit()
+    assert len(sql.recover(raftcoord_client, db)) == 1
+    assert run_released("result = len(sql.recover(client, db))") == 2
+    assert sql.backlog(db) == (0, 0, 0, 0)
+
+
+@latest_release
+@on("postgres")
+def test_this_build_relays_and_recovers_at_the_released_node(database, release):
+    db = database.connect()
+    with released_node(release) as (address, _), Client(address) as client:
+        with dying_before_the_acknowledgement(), sql.transaction(client, {"db": db}) as begun:
+            key = sql.saga(db, order_saga(), meta={"n": 7}, key="42")
+        (sent,) = sql.recover(client, db, wait=0)
+        assert client.transaction_state(begun.id)["state"] == "finished"
+        check_run(client, sent, key)
 
 
 def transfer(bank, request):

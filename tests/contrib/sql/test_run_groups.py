@@ -226,7 +226,8 @@ def test_concurrent_relays_begin_each_run_once(backlog):
 def test_marking_a_group_waits_for_no_lock(backlog):
     backlog.add_runs(range(4))
     records = databases.blocking(backlog.db, begins=True).records()
-    locked, marked, *others = keys = [row.key for row in records.claim(records.start_delivery())]
+    claim = records.claim(0, records.start_delivery().time, 4)
+    locked, marked, *others = keys = [row.key for row in claim.rows]
     records.mark_begun(marked)
     other_relay = backlog.database.connect()
     execute(other_relay, f"delete from {backlog.table} where {backlog.key} = '{locked}'")
