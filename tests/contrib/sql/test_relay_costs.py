@@ -122,6 +122,19 @@ def test_look_beside_an_old_snapshot_skips_the_delivered_rows(backlog, clock):
     assert (claim.call_args.args[0], survey.call_count) == (records.HELD_BELOW, 1)
 
 
+@on("mysql")
+def test_mysql_reads_only_a_range_of_a_table_that_seems_empty(backlog):
+    backlog.add_runs([1])
+    backlog.database.do("analyze table raftcoord_outbox")
+    relay = recovery.Recovery(backlog.client, backlog.db)
+    relay._db._execute = statements = Mock(wraps=relay._db._execute)
+    relay.deliver(0)
+    queries = {call.args[0] for call in statements.call_args_list if "by due" in call.args[0]}
+    plans = [backlog.database.do(f"explain format = tree {query}")[0][0] for query in queries]
+    assert len(plans) >= 3
+    assert [plan for plan in plans if "range scan" not in plan] == []
+
+
 def test_full_looks_take_a_bounded_share_and_need_a_commit(clock):
     place = cursor.Cursor(0)
     assert place.begin(cursor.Moment(100, "a"))
