@@ -16,7 +16,8 @@ nor the features' defaults apply until an operator sets a budget. The settings a
 restore keeps them.
 
 The history of keys and the feed are not charged: they discard their oldest contents instead of
-rejecting commands. Their sizes follow the budget (`Budget.buffer_size`).
+rejecting commands. Their sizes follow the budget (`Budget.buffer_size`). The same holds for the
+remembered keys of runs (`Budget.largest_space`).
 
 Source: Choudhury and Hahne, Dynamic Queue Length Thresholds for Shared-Memory Packet Switches
 (IEEE/ACM Transactions on Networking 1998).
@@ -175,6 +176,12 @@ class Budget(Resource):
         reserved = name in RESERVED_FOR
         tightest = self._tightest(self._store.account(name), reserved, guaranteed=reserved)
         return None if tightest is None else max(tightest[0], 0)
+
+    def largest_space(self, name: str) -> int:
+        """Return the bytes that a feature could take in an empty cluster, or else by default."""
+        budget = self.limit(MEMORY)
+        limits = (self.limit(name), budget and budget - self._reserve())
+        return min(filter(None, limits), default=BudgetBounds.MEMORY_LIMITS[name])
 
     def has_used_share(self, name: str, owner: str, identity: str) -> bool:
         """Return whether a caller, as this owner or identity, may add no more to a feature."""

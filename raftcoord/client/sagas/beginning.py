@@ -5,17 +5,18 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from raftcoord.client.options import TrackedOptions
-from raftcoord.client.sagas.previous_release import is_unknown
-from raftcoord.client.transactions import Post, begin_tracked, post_begin
+from raftcoord.client.sagas.previous_release import post_with
+from raftcoord.client.transactions import begin_tracked, post_begin
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.stream import Response
-from raftcoord.errors import Malformed, MethodNotAllowed, NotFound, UpgradeUnfinished
+from raftcoord.errors import MethodNotAllowed, NotFound, UpgradeUnfinished
 
 
 class NewRun(NamedTuple):
     """The arguments with which a run begins, as for `Client.saga`.
 
     Attributes:
+        remember: its caller has chosen its key and no retention, so the key is to last 35 days.
         queued: the timeout starts at the first claim, and the saga's window must have room.
         ignore_window: a queued run begins even if the window is full.
     """
@@ -23,6 +24,7 @@ class NewRun(NamedTuple):
     urls: dict[str, None]
     timeout: float
     options: TrackedOptions
+    remember: bool = False
     queued: bool = False
     ignore_window: bool = False
 
@@ -35,9 +37,8 @@ def begin_run(
     Args:
         for_workers: the caller does not execute the run, so a worker may take it at once.
     """
-    post: Post = _post_for_workers if for_workers else post_begin
-    if new.queued:
-        post = partial(_post_queued, ignore_window=new.ignore_window)
+    flags = {"remember": new.remember, "queued": new.queued, "ignore_window": new.ignore_window}
+    new_fields = {name: True for name, is_set in flags.items() if is_set}
     return begin_tracked(
         connection,
         new.urls,
@@ -45,20 +46,8 @@ def begin_run(
         "in_order",
         new.timeout,
         any_participants=True,
-        post=post,
+        post=partial(post_with, new_fields, _post_for_workers if for_workers else post_begin),
     )
-
-
-async def _post_queued(
-    connection: ClusterConnection, body: dict[str, Any], *, ignore_window: bool
-) -> Response:
-    fields = {"queued": True, "ignore_window": ignore_window}
-    try:
-        return await _post_for_workers(connection, body | fields)
-    except Malformed as error:
-        if not is_unknown(error, *fields):
-            raise
-    return await _post_for_workers(connection, body)
 
 
 async def _post_for_workers(connection: ClusterConnection, body: dict[str, Any]) -> Response:

@@ -4,21 +4,39 @@ Such a node sends no `calls`. Nodes are upgraded before workers, but they can al
 and a worker that stopped then would let its runs time out. The node's `step` and `next_in` are
 enough to go on safely, at the price of a read after each function.
 
-It also rejects a relay's `queued` and `parts`, so the relay repeats the request without them. The
-run's timeout then starts at once, and the list has all committed transactions.
-
 Each response is judged by itself, so the process notices an upgraded node at once.
 """
 
 import logging
 from functools import cache
+from typing import Any
 
 from raftcoord.client.sagas.backoff import View
+from raftcoord.client.transactions import Post
+from raftcoord.client.transport.cluster import ClusterConnection
+from raftcoord.client.transport.stream import Response
 from raftcoord.errors import Malformed
 from raftcoord.shared.results import Call
 from raftcoord.shared.saga_hooks import is_hook_of
 
 _log = logging.getLogger("raftcoord.sagas")
+
+
+def is_unknown(error: Malformed, *names: str) -> bool:
+    """Return whether a node has rejected a request for one of these fields or parameters."""
+    return error.fields.get("field") in names
+
+
+async def post_with(
+    new_fields: dict[str, Any], post: Post, connection: ClusterConnection, body: dict[str, Any]
+) -> Response:
+    """Send a begin with fields that a node of 0.8.0 rejects. If it does, repeat it without them."""
+    try:
+        return await post(connection, body | new_fields)
+    except Malformed as error:
+        if not is_unknown(error, *new_fields):
+            raise
+    return await post(connection, body)
 
 
 def calls_in(view: View) -> list[Call]:
@@ -35,11 +53,6 @@ def calls_in(view: View) -> list[Call]:
         Call(participant=name, due_in=parts[name].get("failure", {}).get("next_in", 0.0))
         for name in names
     ]
-
-
-def is_unknown(error: Malformed, *names: str) -> bool:
-    """Return whether a node has rejected a request for one of these fields or parameters."""
-    return error.fields.get("field") in names
 
 
 @cache

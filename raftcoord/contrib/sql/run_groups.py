@@ -25,6 +25,7 @@ from raftcoord.client import Client, Misused, extensions
 from raftcoord.client.sagas.beginning import NewRun, begin_run
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.contrib.sql.operations.records import BATCH, ClaimedRow
+from raftcoord.contrib.sql.outbox import asks_to_remember
 from raftcoord.errors import LimitReached, Malformed, OutcomeUnknown, RaftcoordError
 
 GROUP: Final = BATCH // 4
@@ -110,7 +111,16 @@ async def _begin_all(
 async def _begin(connection: ClusterConnection, attempt: Attempt, *, in_doubt: bool) -> None:
     request = attempt.unsent.request
     options: Any = {name: request[name] for name in request.keys() - {"urls", "timeout"}}
-    new = NewRun(request["urls"], request["timeout"], options, queued=True, ignore_window=in_doubt)
+    if remember := asks_to_remember(request):
+        del options["retention"]
+    new = NewRun(
+        request["urls"],
+        request["timeout"],
+        options,
+        remember=remember,
+        queued=True,
+        ignore_window=in_doubt,
+    )
     try:
         beginning = begin_run(connection, new)
     except RaftcoordError as error:

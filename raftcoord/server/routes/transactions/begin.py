@@ -6,6 +6,7 @@ import msgspec
 from msgspec import structs
 
 from raftcoord.commands import (
+    OUTAGES,
     Ask,
     BeginTransaction,
     CallbackOptions,
@@ -52,6 +53,9 @@ class Begin(OptionFields):
         callbacks: the URLs to which the leader sends the decision and, with `ask`, the requests to
             vote.
         guards: conditions on locks, rings or sessions. They must hold now and at the commit.
+        remember: keeps the key and the decision for 35 days, and the rest for an hour. It needs a
+            `key`, and no `retention`. It is ignored until an upgrade of the cluster has finished.
+            Default: false.
     """
 
     participants: Annotated[
@@ -77,6 +81,7 @@ class Begin(OptionFields):
         Allowed("an object: participant → URL within the operator's callbacks.allow"),
     ] = msgspec.field(default_factory=dict)
     guards: Guards = ()
+    remember: Annotated[bool, Allowed("true, false")] = False
 
 
 def begin(context: AppContext, request: Request, body: Begin) -> BeginTransaction:
@@ -88,6 +93,9 @@ def begin(context: AppContext, request: Request, body: Begin) -> BeginTransactio
         )
     for field, given in (("votes", body.votes), ("callbacks", body.callbacks)):
         fields.number(field, len(given), 0, TransactionBounds.PARTICIPANTS)
+    if body.remember and (body.key is None or body.retention is not None):
+        text = "remember needs a key, and no retention"
+        raise Malformed(text, field="remember", allowed="true with a key and no retention; false")
     longest = TransactionBounds.ASK_TIMEOUT if body.ask else TransactionBounds.TRANSACTION_TIMEOUT
     return BeginTransaction(
         participants=tuple([fields.name("participants", name) for name in body.participants]),
@@ -102,6 +110,7 @@ def begin(context: AppContext, request: Request, body: Begin) -> BeginTransactio
         key=body.key,
         ask=body.ask,
         options=_options(body),
+        remember=body.remember and context.machine.level >= OUTAGES,
     )
 
 
