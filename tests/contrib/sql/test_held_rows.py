@@ -147,12 +147,12 @@ def test_rejected_row_stays_rejected_beside_held_ones(backlog, monkeypatch):
     begin_run = run_groups.begin_run
 
     def forbid(connection, new):
-        if new.options["meta"]["n"] == 0:
+        if new.options["meta"]["n"] == 5:
             raise Forbidden("not this one")
         return begin_run(connection, new)
 
     monkeypatch.setattr(run_groups, "begin_run", forbid)
-    backlog.add_runs(range(6))
+    add_old_runs(backlog, range(6))
     backlog.recover()
     backlog.update("due = at where error is not null")
     assert [part.outcome for part in backlog.recover()] == ["rejected"]
