@@ -1,5 +1,7 @@
 """The process, the error and the button to forget of a `Saga`'s run, in a real browser."""
 
+import re
+
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
@@ -95,6 +97,10 @@ def test_user_that_may_not_read_the_lock_is_told_so(
     dialog.get_by_role("button", name="Forget").click()
     expect(dialog).to_be_hidden()
     assert not is_undoing(admin, run)
+    begin = {"participants": ["a"], "timeout": 600, "ask": "in_order", "key": "steps/order/2"}
+    number = admin("POST", "transactions", body=begin)["id"]
+    page.goto(f"http://{raftcoord_cluster.address}/#/transactions/{number}")
+    expect(page.locator(".timeline .badge")).to_have_text("due or in progress")
 
 
 def test_list_and_steps_show_the_error_of_the_current_function(
@@ -113,13 +119,60 @@ def test_list_and_steps_show_the_error_of_the_current_function(
     expect(row).not_to_contain_text("broken")
     run.fail("b", "abort")
     run.fail("a", "abort")
-    expect(row).to_contain_text("b: undo b is broken")
+    expect(row).to_contain_text("undo b: undo b is broken")
     other = Run(raftcoord_client, "2")
     other.fail("a")
     other.succeed("a")
     other.fail("b")
     page.get_by_role("link", name="steps/order/2").click()
     expect(page.locator(".timeline > li.ill .name").first).to_have_text("b")
+
+
+@pytest.mark.parametrize(
+    ("locale", "waiting", "running", "undo_fails"),
+    [
+        ("en-US", "waits for a worker", "in progress", "undo failing"),
+        ("zh-CN", "等待工作进程", "进行中", "撤销出错"),
+    ],
+)
+def test_step_is_in_progress_only_while_a_worker_has_the_run(
+    window: Open,
+    raftcoord_cluster: MemoryCluster,
+    raftcoord_client: Client,
+    locale: str,
+    waiting: str,
+    running: str,
+    undo_fails: str,
+) -> None:
+    run = Run(raftcoord_client, "1")
+    page = visit(window(locale=locale), raftcoord_cluster, f"transactions/{run.id}")
+    first = page.locator(".timeline .badge").first
+    expect(first).to_have_text(waiting)
+    run.take()
+    expect(first).to_have_text(running)
+    run.send("rollback")
+    run.fail("a", "abort")
+    expect(first).to_have_text(undo_fails)
+
+
+def test_relayed_run_is_queued_until_its_first_claim(
+    window: Open, raftcoord_cluster: MemoryCluster
+) -> None:
+    api = Caller(raftcoord_cluster)
+    begin = {"participants": ["a"], "timeout": 7_200, "ask": "in_order", "key": "steps/order/1"}
+    api("POST", "runs", body=begin | {"queued": True})
+    page = visit(window(), raftcoord_cluster, "transactions")
+    expect(page.locator("td .badge")).to_have_text("queued")
+    page.get_by_role("link", name="steps/order/1").click()
+    summary, step = page.locator(".summary"), page.locator(".timeline .badge")
+    expect(summary).to_contain_text("the timeout starts when a worker first claims the run")
+    expect(step).to_have_text("waits for a worker")
+    check_layout(page)
+    session = api("POST", "sessions", body={"ttl": 600})["id"]
+    api("POST", "runs:claim", body={"prefix": "steps/order/", "owner": "w", "session": session})
+    expect(summary.locator(".badge")).to_have_text("open")
+    expect(summary).to_contain_text(re.compile("Times out in[12] h"))
+    expect(step).to_have_text("in progress")
 
 
 @pytest.mark.parametrize("decision", RunWithHooks.HOOKS)
