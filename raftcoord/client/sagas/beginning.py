@@ -17,12 +17,16 @@ class NewRun(NamedTuple):
 
     Attributes:
         remember: its caller has chosen its key and no retention, so the key is to last 35 days.
+        queued: the timeout starts at the first claim, and the saga's window must have room.
+        ignore_window: a queued run begins even if the window is full.
     """
 
     urls: dict[str, None]
     timeout: float
     options: TrackedOptions
     remember: bool = False
+    queued: bool = False
+    ignore_window: bool = False
 
 
 def begin_run(
@@ -33,7 +37,8 @@ def begin_run(
     Args:
         for_workers: the caller does not execute the run, so a worker may take it at once.
     """
-    new_fields = {"remember": True} if new.remember else {}
+    flags = {"remember": new.remember, "queued": new.queued, "ignore_window": new.ignore_window}
+    new_fields = {name: True for name, is_set in flags.items() if is_set}
     return begin_tracked(
         connection,
         new.urls,
