@@ -1,0 +1,8 @@
+"""A backlog and an outage, with three workers on PostgreSQL: `python3 -m bench.outbox`.
+
+- `__main__`: the options, the two cases and their verdicts; start reading here.
+- `site`: the servers, the workers' processes and the outbox.
+- `program`: the saga.
+- `provider`: the files that stand for the payment provider.
+- `bystander`: another program, which only takes locks.
+"""
