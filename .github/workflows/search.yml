@@ -26,3 +26,7 @@ jobs:
         run: |
           first=$((1000000 + 2000 * GITHUB_RUN_NUMBER))
           python3 -m chaos simulate --seeds "$first..$((first + 1999))" --profile client
+      - name: simulate an outage with 100 new seeds
+        run: |
+          first=$((1000000 + 100 * GITHUB_RUN_NUMBER))
+          python3 -m chaos simulate --seeds "$first..$((first + 99))" --profile outage

@@ -59,7 +59,8 @@ def check_coverage(history: History) -> Iterator[Violation]:
 
 def _may_stay_rejected(item: Operation) -> bool:
     """Return whether a full budget or a low feature level rejected it; both can last a run."""
-    is_full = item.slug == "limit-reached" and item.answer.get("reason") in ("memory", "share")
+    reasons = "memory", "share", "window"
+    is_full = item.slug == "limit-reached" and item.answer.get("reason") in reasons
     return is_full or item.slug == "upgrade-unfinished"
 
 

@@ -14,6 +14,7 @@ The unmodified server runs on a virtual clock, network and disk. One seed determ
 - `clients`: the simulated clients that run the workloads.
 - `programs`: programs that use the Python client, in the profile `client`.
 - `overload`: a crowd and holders of short leases, in the profile `overload`.
+- `outage`: a backlog and a provider's outage at a full budget, in the profile `outage`.
 - `faults`: the faults that the nemesis can inject.
 - `judges`: invariant checkers that inspect the nodes during a run.
 - `runner`: the `chaos simulate` command, which runs many seeds in parallel.

@@ -45,6 +45,7 @@ class Profile(Struct, frozen=True):
         workloads: workload names; empty means `WORKLOADS`.
         programs: kinds of `programs` that each client runs instead of workloads.
         crowd: run `overload` for `seconds`, instead of workloads and faults.
+        outage: run the clients and phases of `outage` during the faults.
         sizes: fixed fields of `Sizes`; the seed draws the others.
         extra_faults: fault → weight, added to the drawn mix.
         old: whether all members start with the previous release's build.
@@ -72,6 +73,7 @@ class Profile(Struct, frozen=True):
     workloads: tuple[str, ...] = ()
     programs: tuple[str, ...] = ()
     crowd: bool = False
+    outage: bool = False
     sizes: dict[str, int] = {}
     extra_faults: dict[str, int] = {}
     old: bool = False
@@ -160,6 +162,16 @@ PROFILES = {
         way="http",
         crowd=True,
         sizes={**_FULL_QUEUES, "segment": 1 << 20, "snapshot": 1 << 30},
+    ),
+    "outage": Profile(
+        "outage",
+        seconds=16.0,
+        clients=0,
+        pause=1.5,
+        faults={"kill_leader": 3, "transfer": 2, "kill": 1, "snapshot_for_entries": 3},
+        http_every=1,
+        outage=True,
+        sizes=_FULL_QUEUES,
     ),
 }
 

@@ -15,6 +15,8 @@ from chaos.simulation.idle_period import check_idle_leases
 from chaos.simulation.judges import all_judges
 from chaos.simulation.lasting_faults import check_progress
 from chaos.simulation.observer import Observer, TraceHash
+from chaos.simulation.outage.run import Outage
+from chaos.simulation.outage.situations import OutageSituations
 from chaos.simulation.outcome import Failure, Outcome, Step
 from chaos.simulation.overload.leader import scaled_limits
 from chaos.simulation.overload.run import play_overload
@@ -67,6 +69,7 @@ def _simulate(
     observers = (
         trace,
         situations,
+        *([OutageSituations(situations.reached)] if profile.outage else ()),
         *observers,
         *all_judges(),
         *(programs.observers if programs else ()),
@@ -130,8 +133,16 @@ def _play(
         if programs is not None:
             programs.play(world, nemesis, until)
             return None
+        outage = Outage(world) if world.profile.outage else None
+        if outage is not None:
+            outage.begin()
         if until is not None and until <= world.profile.seconds:
             world.run(until)
+        elif outage is not None:
+            world.run(world.profile.seconds)
+            nemesis.end()
+            outage.end()
+            settle(world)
         else:
             world.run(world.profile.seconds)
             check_progress(world, nemesis)

@@ -19,6 +19,7 @@ from raftcoord.machine.locks.locks import holder_of
 
 if TYPE_CHECKING:
     from chaos.history import Result
+    from chaos.simulation.profiles import Profile
     from raftcoord.machine.machine import Applied, Machine
 
 STALL = 1.0
@@ -66,10 +67,40 @@ class Situation(StrEnum):
     STANDBY_USED = "request on a standby"
     STALE_STANDBY = "failover to a stale standby"
     WORKER_CONTINUES = "worker's claim by a last step"
+    # A backlog and an outage at a full budget.
+    WINDOW_FULL = "full window"
+    LATE_FIRST_CLAIM = "first claim after the length of the timeout"
+    QUEUED_RUN_IN_SNAPSHOT = "queued run in a snapshot"
+    REPORT_REJECTED = "rejected report"
+    NEW_RUNS_WITHHELD = "waiting claim above 105 % of the budget"
+    CLAIM_BEYOND_BUDGET = "claim beyond the budget"
+    SESSION_BEYOND_BUDGET = "session beyond the budget"
+    ELECTION_BEYOND_BUDGET = "election beyond the budget"
+    SNAPSHOT_BEYOND_BUDGET = "snapshot beyond the budget"
 
 
 OF_PROGRAMS = (Situation.STANDBY_USED, Situation.STALE_STANDBY, Situation.WORKER_CONTINUES)
 """The situations that only `--profile client` must reach. It need not reach the others."""
+OF_OUTAGE = (
+    Situation.WINDOW_FULL,
+    Situation.LATE_FIRST_CLAIM,
+    Situation.QUEUED_RUN_IN_SNAPSHOT,
+    Situation.REPORT_REJECTED,
+    Situation.NEW_RUNS_WITHHELD,
+    Situation.CLAIM_BEYOND_BUDGET,
+    Situation.SESSION_BEYOND_BUDGET,
+    Situation.ELECTION_BEYOND_BUDGET,
+    Situation.SNAPSHOT_BEYOND_BUDGET,
+)
+"""The same for `--profile outage`. `outage.situations` recognizes them."""
+_OF_OTHERS = tuple(it for it in Situation if it not in (*OF_PROGRAMS, *OF_OUTAGE))
+
+
+def expected_in(profile: Profile) -> tuple[Situation, ...]:
+    """Return the situations that some run of this kind must reach."""
+    if profile.programs:
+        return OF_PROGRAMS
+    return OF_OUTAGE if profile.outage else _OF_OTHERS
 
 
 class Situations(Observer):

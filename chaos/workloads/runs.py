@@ -57,7 +57,7 @@ class Runs(Workload):
             await self._join_team()
         prefix = OTHER_PREFIX if agent.chance(0.25) else PREFIX
         if draw < 0.3:
-            await self._begin("run.begin", prefix)
+            await self._begin("run.begin", prefix, queued=draw < 0.15)
         elif draw < 0.4:  # as `Saga.run` does, unless it dies between the two requests
             number = await self._begin("saga.begin", prefix)
             if number is not None and agent.chance(0.7):
@@ -83,7 +83,7 @@ class Runs(Workload):
                 "credential"
             )
 
-    async def _begin(self, kind: str, prefix: str) -> int | None:
+    async def _begin(self, kind: str, prefix: str, *, queued: bool = False) -> int | None:
         agent, choose = self.agent, self.agent.random.choice
         participants = [
             *([ON_ABORT] if agent.chance(0.4) else ()),
@@ -95,6 +95,7 @@ class Runs(Workload):
             participants=participants,
             ask="in_order",
             key=prefix + agent.unique("run"),
+            queued=queued or None,
             timeout=choose((0.5, 3.0, TWO_DAYS, TWO_DAYS)),
             retention=choose((0.5, None)),
             retry_interval=choose((None, 0.25, 4.0)),

@@ -14,7 +14,7 @@ from chaos.simulation.profiles import CLIENT, MIXED, PROFILES, Profile
 from chaos.simulation.programs.profile import client_profile
 from chaos.simulation.runner.pool import Lost, run_each
 from chaos.simulation.runner.results import Results, kind_hash
-from chaos.simulation.situations import OF_PROGRAMS, Situation
+from chaos.simulation.situations import Situation, expected_in
 from chaos.simulation.swarm import swarm_profile
 
 CPU_LIMIT = 120.0
@@ -94,7 +94,7 @@ class Summary:
     runs: int = 0
     known: int = 0
     lost: int = 0
-    with_programs: int = 0
+    wanted: set[Situation] = field(default_factory=set)
     violations: Counter[str] = field(default_factory=Counter)
     seconds: float = 0.0
     took: float = 0.0
@@ -107,7 +107,7 @@ class Summary:
 
     def add(self, run: Run) -> None:
         self.runs += 1
-        self.with_programs += bool(run.job.profile.programs)
+        self.wanted.update(expected_in(run.job.profile))
         outcome = run.outcome
         if isinstance(outcome, Lost):
             self.lost += 1
@@ -132,8 +132,7 @@ class Summary:
     @property
     def expected(self) -> list[Situation]:
         """The situations that runs of these kinds must reach."""
-        others = self.runs - self.with_programs
-        return [it for it in Situation if (self.with_programs if it in OF_PROGRAMS else others)]
+        return [it for it in Situation if it in self.wanted]
 
     @property
     def missed(self) -> list[Situation]:

@@ -69,7 +69,8 @@ def register(
         " memory limits that stay close to the use; keys: keys and their watches; partitions: rings"
         " with partitions; access: access control; mixed (default): one of these with a few of its"
         " workloads and a few kinds of faults, by seed; client: programs that use the Python"
-        " client; overload: a crowd, and holders of short leases; both: three and five",
+        " client; overload: a crowd, and holders of short leases; outage: sagas that fill the"
+        " budget; both: three and five",
     )
     parser.add_argument("--jobs", type=int, help=f"processes (default {cores()})")
     parser.add_argument(

@@ -6,6 +6,7 @@ from typing import Any
 
 from chaos.workloads.runs import ON_ABORT, ON_COMMIT, PREFIX
 from raftcoord.commands import (
+    OUTAGES,
     RUN_CLAIMS,
     AttemptReport,
     BeginTransaction,
@@ -19,9 +20,11 @@ from raftcoord.commands import (
     RollbackTransaction,
     RunClaimed,
     RunStepped,
+    SetBudget,
     StepRun,
     TransactionAnswer,
 )
+from raftcoord.errors import LimitReached
 from tests.chaos.judges.harness import Log, Step, cases, check_script
 
 LOCK = f"{PREFIX}1"
@@ -48,7 +51,23 @@ def release(token: int) -> ReleaseLock:
     return ReleaseLock(LOCK, "w", token, session=1)
 
 
+def queued(key: str, reply: LimitReached | None = None) -> Step:
+    begin = BeginTransaction(("a",), 1_000, "auto", key=PREFIX + key, ask="in_order", queued=True)
+    return Step(begin, reply, events=None if reply is None else [], version=5)
+
+
+SPACIOUS = [RaiseLevel(OUTAGES), SetBudget({"memory": 1 << 20}), queued("x")]
 VIOLATIONS = {
+    "window is full too early": (
+        [*SPACIOUS, queued("x", LimitReached("full", reason="window"))],
+        "budget",
+        "1 queued runs .* rejected",
+    ),
+    "report is rejected despite free space": (
+        [*SPACIOUS, Step(FAIL, LimitReached("full", reason="memory"))],
+        "budget",
+        "although it has the space",
+    ),
     "free run is withheld": (
         [*begun("a"), Step(CLAIM, RunClaimed(), events=[])],
         "sagas",

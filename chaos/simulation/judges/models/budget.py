@@ -1,6 +1,7 @@
 """The memory budget.
 
-- A command that frees space or finishes begun work is never rejected for space.
+- A command that frees space or finishes begun work is never rejected for space. From level 10
+  on that includes a claim, and sessions and locks have their reserve however large the rest is.
 - New work is accepted only within the budget, the reserve, its feature's limit and its owner's
   share. It is rejected only close to one of them.
 - With access control, from level 5 on, the owner is an identity, which is counted across features.
@@ -21,10 +22,12 @@ from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     BUDGETED,
     IDENTITY_SHARES,
+    OUTAGES,
     AcquireLock,
     AddToKey,
     BudgetBounds,
     BudgetSet,
+    ClaimRun,
     ClaimSlot,
     ClusterFounded,
     CommitKeys,
@@ -112,7 +115,7 @@ class BudgetModel(Model):
                 )
             self._shrinks = self._shrinks if command.shrink is None else command.shrink
         elif isinstance(reply, LimitReached) and reply.fields.get("reason") in ("memory", "share"):
-            if type(command) in ESSENTIAL or _only_deletes_keys(entry):
+            if type(command) in ESSENTIAL or _only_deletes_keys(entry) or _is_exempt_claim(entry):
                 raise Violation(BUDGET, f"{command} is rejected for space")
             # With shrinking, a rejection frees space, so the state no longer shows its cause.
             feature, owner = reply.fields["field"], reply.fields["owner"]
@@ -136,7 +139,7 @@ class BudgetModel(Model):
             feature = "locks"
             if command.session is not None:
                 identity = entry.machine.sessions.table[command.session].identity
-            if (room := self._room(entry, feature, identity)) < 0:
+            if not _is_exempt_claim(entry) and (room := self._room(entry, feature, identity)) < 0:
                 raise Violation(BUDGET, f"new locks exceed a limit by {-room:.0f} bytes")
         elif isinstance(command, JoinRing) and kinds == ["ring.changed"]:
             feature = "rings"
@@ -163,19 +166,26 @@ class BudgetModel(Model):
         budget = self._limits.get("memory") or float("inf")
         own = self._limits.get(feature, defaults.get(feature)) or float("inf")
         usable = budget if feature in RESERVED_FOR else budget * UNRESERVED_PERCENT / 100
+        reserve = float("-inf")
+        if feature in RESERVED_FOR and entry.machine.level >= OUTAGES:
+            taken = sum(usages[name].used for name in RESERVED_FOR)
+            reserve = budget * (100 - UNRESERVED_PERCENT) / 100 - taken + 1  # it is rounded up
         if _counts_identities(entry.machine):
             identity = identity or entry.envelope.identity
             usable = min(usable + sum(usages[name].used for name in RESERVED_FOR), budget)
             in_all = sum(it.owners.get(identity, 0) for it in usages.values())
+            in_reserve = sum(usages[name].owners.get(identity, 0) for name in RESERVED_FOR)
+            in_budget = usable - entry.machine.budget.used - in_all / SHARE
             return min(
-                usable - entry.machine.budget.used - in_all / SHARE,
+                max(in_budget, reserve - in_reserve / SHARE),
                 own - usage.used - usage.owners.get(identity, 0) / SHARE,
             )
         held = usage.used  # an upper bound for the owners that the model does not know
         if feature in (*CREATIONS.values(), "keys"):
             owner = command.name if isinstance(command, ClaimSlot) else entry.envelope.identity
             held = usage.owners.get(owner, 0)
-        return min(usable - entry.machine.budget.used, own - usage.used) - held / SHARE
+        in_budget = max(usable - entry.machine.budget.used, reserve)
+        return min(in_budget, own - usage.used) - held / SHARE
 
     def restored(self, time: float, member: str, machine: Machine) -> None:
         used, counted = machine.budget.used, self._used.get(machine.applied)
@@ -197,6 +207,11 @@ def _usage(machine: Machine) -> dict[str, Usage]:
 
 def _counts_identities(machine: Machine) -> bool:
     return machine.access.begun and machine.level >= IDENTITY_SHARES
+
+
+def _is_exempt_claim(entry: Entry) -> bool:
+    """Return whether the command is a claim or a part of one, and the budget cannot reject it."""
+    return isinstance(entry.envelope.command, ClaimRun) and entry.machine.level >= OUTAGES
 
 
 def _may_add_ranges(command: object) -> bool:

@@ -40,12 +40,14 @@ class Waiting(NamedTuple):
         revision: the one at which this state began.
         delays: each of its next functions → seconds after that revision by which it is due.
         has_silent_failure: a failure was reported since the run's last release. It has no event.
+        is_new: it is undecided, and has completed no step.
     """
 
     revision: int
     decision: str | None
     delays: dict[str, float]
     has_silent_failure: bool
+    is_new: bool
 
     def delay_for(self, steps: frozenset[str] | None) -> float:
         """Return the seconds by which it is due for workers with these functions; None for all."""
@@ -138,7 +140,8 @@ class _Run:
         for name in self.backing_off.intersection(delays):
             backoff = _doubled(first, self.failures[name], longest)
             delays[name] = max(self.rest, backoff + self.grace)
-        return Waiting(revision, self.saga.decision, delays, self.has_silent_failure)
+        is_new = self.saga.decision is None and all(map(is_hook, self.saga.votes))
+        return Waiting(revision, self.saga.decision, delays, self.has_silent_failure, is_new)
 
 
 class DueRunModel(Model):
@@ -189,16 +192,22 @@ class DueRunModel(Model):
     def _begin(self, number: int, saga: Saga) -> bool:
         """Track a new transaction if it is a run, and return whether it is."""
         begin = saga.begin
-        start, marker, rest = (begin.key or "").partition("steps/")
-        if not marker or "/" not in rest or begin.ask != "in_order" or begin.callbacks:
+        prefix = saga_of(begin.key)
+        if not prefix or begin.ask != "in_order" or begin.callbacks:
             return False
-        prefix = f"{start}{marker}{rest.partition('/')[0]}/"
         self.by_prefix.setdefault(prefix, []).append(number)
         self._by_lock[f"{prefix}{number}"] = number
         grace = 0.0 if begin.for_workers else LEFT_TO_CALLER
         self._runs[number] = _Run(saga, rest=grace, grace=grace)
         self._history[number] = []
         return True
+
+
+def saga_of(key: str | None) -> str:
+    """Return the start of a run's key up to the end of its saga's name; "" for another key."""
+    start, marker, rest = (key or "").partition("steps/")
+    name, slash, _ = rest.partition("/")
+    return f"{start}{marker}{name}/" if slash else ""
 
 
 def _next_functions(saga: Saga) -> list[str]:

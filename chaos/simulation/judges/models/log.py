@@ -20,6 +20,7 @@ from chaos.simulation.judges.models.idempotency import IdempotencyModel
 from chaos.simulation.judges.models.keys import KeyModel
 from chaos.simulation.judges.models.locks import LockModel
 from chaos.simulation.judges.models.model import Entry, Model
+from chaos.simulation.judges.models.outages import OutageModel
 from chaos.simulation.judges.models.owners import OwnerModel
 from chaos.simulation.judges.models.partitions import PartitionModel
 from chaos.simulation.judges.models.rings import RingModel
@@ -78,6 +79,7 @@ class Models:
         )
         self._runs = self._add(RunModel(sessions, locks, sagas, self.transactions))
         self.due_runs = self._add(DueRunModel(sagas))
+        self._add(OutageModel(sagas))
         self._add(SlotModel())
         self._add(KeyModel(deadlines, sessions, self.transactions))
         self.all += (deadlines, self.budget)  # they check the result of all the others

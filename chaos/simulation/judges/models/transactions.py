@@ -2,6 +2,7 @@
 
 A transaction commits only if every participant voted commit while it was open and every guard holds
 at the deciding entry. An abort needs a valid cause. A decision never changes.
+The timeout of a queued run starts at its first claim.
 
 A decided transaction is kept for its retention period. That starts at the decision for an abort,
 and at the last acknowledgement for a commit. For a tracked transaction, it starts when `SagaModel`
@@ -25,7 +26,9 @@ from chaos.simulation.judges.models.sessions import SessionModel
 from chaos.simulation.violation import Violation
 from raftcoord.commands import (
     AcknowledgeTransaction,
+    AcquireLock,
     BeginTransaction,
+    ClaimRun,
     CommitTransaction,
     ForgetTransaction,
     Guard,
@@ -36,6 +39,7 @@ from raftcoord.commands import (
     SimpleCommit,
     SimplePrepare,
     SimpleRollback,
+    StepRun,
     TransactionAnswer,
     TransactionBounds,
     VoteTransaction,
@@ -58,6 +62,7 @@ class Transaction:
         retained: cluster time at which its retention began, or None.
         is_kept: whether it is subject to retention and not deleted yet.
         is_abandoned: whether an operator has stopped the wait for acknowledgements.
+        is_queued: whether it is open, and its timeout has not started.
     """
 
     id: int
@@ -71,6 +76,7 @@ class Transaction:
     retained: int | None = None
     is_kept: bool = True
     is_abandoned: bool = False
+    is_queued: bool = False
 
     def count_failure(self, report: ReportFailure) -> None:
         """Count a reported failure if it is that of a missing vote."""
@@ -114,6 +120,7 @@ class TransactionModel(Model):
             self._get(accepted.id).is_abandoned = True
         elif isinstance(accepted, ReportFailure):
             self._get(accepted.id).count_failure(accepted)
+        self._note_claim(entry)
         by_operator = command.id if isinstance(command, ForgetTransaction) else None
         for event in entry.events:
             if event.kind == "transaction.decided":
@@ -145,7 +152,7 @@ class TransactionModel(Model):
         return self.by_id[number]
 
     def _is_open(self, known: Transaction) -> bool:
-        is_in_time = self._deadlines.is_pending(f"transaction {known.id}")
+        is_in_time = known.is_queued or self._deadlines.is_pending(f"transaction {known.id}")
         return is_in_time and not self._sessions.is_gone(known.begin.session)
 
     def _begin(self, entry: Entry, number: int, command: BeginTransaction) -> Transaction:
@@ -155,9 +162,24 @@ class TransactionModel(Model):
             raise Violation(DECISIONS, f"transaction {number} begins for a session that is gone")
         votes: dict[str, str | None] = {one: command.votes.get(one) for one in command.participants}
         self._newest = number
-        self.by_id[number] = Transaction(number, command, votes, set(votes))
-        self._deadlines.set(f"transaction {number}", entry.now + command.timeout)
-        return self.by_id[number]
+        begun = self.by_id[number] = Transaction(number, command, votes, set(votes))
+        if command.queued:
+            begun.is_queued = True
+        else:
+            self._start_timeout(entry, begun)
+        return begun
+
+    def _note_claim(self, entry: Entry) -> None:
+        """Start a queued run's timeout at the acquire that is part of a claim or a step."""
+        whole, part = entry.envelope.command, entry.command
+        if isinstance(whole, ClaimRun | StepRun) and isinstance(part, AcquireLock):
+            known = self._get(int(part.name.removeprefix(whole.prefix)))
+            if known.is_queued:
+                self._start_timeout(entry, known)
+
+    def _start_timeout(self, entry: Entry, known: Transaction) -> None:
+        known.is_queued = False
+        self._deadlines.set(f"transaction {known.id}", entry.now + known.begin.timeout)
 
     def _vote(self, known: Transaction, command: VoteTransaction) -> None:
         for name, vote in command.votes.items():
@@ -211,6 +233,7 @@ class TransactionModel(Model):
             text = f"transaction {known.id} is decided {decision} ({reason}), but {why}"
             raise Violation(DECISIONS, text)
         known.decision = decision
+        known.is_queued = False
         known.retained = None if decision == "commit" else entry.clock
         self._deadlines.drop(f"transaction {known.id}")
 
@@ -237,6 +260,8 @@ class TransactionModel(Model):
     def _why_not_abort(self, entry: Entry, known: Transaction, reason: str | None) -> str | None:
         command, begin = entry.command, known.begin
         if reason == "timeout":
+            if known.is_queued:
+                return "it is queued, and no worker has claimed it"
             self._deadlines.fire(f"transaction {known.id}")
             return None
         if reason == "session-gone":

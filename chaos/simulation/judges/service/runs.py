@@ -2,29 +2,36 @@
 
 - No claim waits at a node while a run of its saga is due and unlocked in that node's own state.
   This also holds at a node that is cut off, unless it has sent a claim for that run.
+  Above 105 % of the budget, and for a second after that, it may withhold the new runs.
 - A response hands out only the caller's own grant, with a state of the run that is no older than
   that grant. So no worker learns of a step that a decision had already made needless.
+- In the profile `outage`, no result is dropped: the nodes withhold new runs in time.
 """
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Any
 
 import msgspec
 
 from chaos.history import Invoke, Result
-from chaos.simulation.judges.base import DECISIONS, LIVENESS, ONE_HOLDER, Judge
+from chaos.simulation.judges.base import BUDGET, DECISIONS, LIVENESS, ONE_HOLDER, Judge
 from chaos.simulation.judges.models.due_runs import DueRunModel, Waiting
 from chaos.simulation.judges.models.model import Entry
+from chaos.simulation.judges.models.outages import is_withholding
 from chaos.simulation.judges.models.sagas import SagaModel
 from chaos.simulation.judges.safety.cluster_time import RATE_ERROR
 from chaos.simulation.judges.service.sagas import SLOWEST_CLOCK
+from chaos.simulation.observer import AppliedEntry
 from chaos.simulation.violation import Violation
 from raftcoord.commands import ClaimRun, Part, StepRun, decode
 from raftcoord.machine.machine import Machine
 from raftcoord.server.runs.queue import RunQueue
 
+FULL_RECHECK = 1.0
+"""Seconds within which a node notices that a full cluster has room again."""
 _part = msgspec.msgpack.Decoder(Part).decode
 
 
@@ -52,9 +59,20 @@ class WaitingClaims(Judge):
     def __init__(self, model: DueRunModel) -> None:
         self._model = model
         self._seen: dict[str, dict[tuple[RunQueue, int], _Seen]] = {}  # by member
+        self._full_until: dict[str, float] = {}  # by member; infinite while it is full
+
+    def applied(self, entry: AppliedEntry) -> None:
+        self._note_use(entry.time, entry.member, entry.machine)
+
+    def _note_use(self, time: float, member: str, machine: Machine) -> None:
+        if is_withholding(machine):
+            self._full_until[member] = math.inf
+        elif self._full_until.get(member) == math.inf:
+            self._full_until[member] = time
 
     def restored(self, time: float, member: str, machine: Machine) -> None:
         self._seen.pop(member, None)  # the node fills its queues again
+        self._note_use(time, member, machine)
 
     def tick(self, time: float, world: Any) -> None:
         for name, member in world.members.items() if self._model.by_prefix else ():
@@ -76,8 +94,11 @@ class WaitingClaims(Judge):
     def _check(self, time: float, member: Any, queue: RunQueue, number: int, run: _Seen) -> None:
         rate = 1 - RATE_ERROR if self.world.clocks_honest else SLOWEST_CLOCK
         delay = run.state.delay_for(queue.steps)
+        full_until = self._full_until.get(member.name, -math.inf)
+        is_withheld = run.state.is_new and time < full_until + FULL_RECHECK / rate
         is_overdue = (
             queue.has_waiters
+            and not is_withheld
             and time >= run.since + delay / rate
             and not self.world.loop.is_paused(member.name)
             and not _may_be_claiming(member.gateway, number)
@@ -118,7 +139,10 @@ class ClaimedRuns(Judge):
         """Token → its revision, and its lock, session and owner."""
 
     def read(self, entry: Entry) -> None:
-        """Record each grant."""
+        """Record each grant, and check that the budget has dropped no result."""
+        for number, saga in self._sagas.changed.items() if self.world.profile.outage else ():
+            if saga.over_budget:
+                raise Violation(BUDGET, f"run {number} loses a result to the full budget")
         for kind, name, data in entry.events:
             if kind == "lock.granted":
                 grant = data.reply
