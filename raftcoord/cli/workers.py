@@ -30,7 +30,8 @@ def workers(client: Client, as_json: bool) -> None:
     """List the workers of sagas and pollers, and the runs that they execute.
 
     A `silent` worker has stopped renewing its sessions: it is dead, frozen or cut off. It leaves
-    the list when they expire. The second table has each worker's 20 longest-running steps.
+    the list when they expire. The second table has each worker's 20 longest-running steps. If a
+    worker cannot relay a database, a further column names that, and the worker's log has the cause.
 
     A process without a version is not a `raftcoord worker`, but a program that calls `work` or
     `run`. It is listed only while it executes a run or has a poller.
@@ -49,7 +50,8 @@ def workers(client: Client, as_json: bool) -> None:
         warn(f"steps may have been running for longer than shown, and be overdue, {UNKNOWN_AGES}")
     found = [worker for response in responses for worker in response["workers"]]
     found.sort(key=lambda worker: (worker["host"] or "", worker["pid"] or 0))
-    show(found, as_json, _WORKER_COLUMNS)
+    has_failing_relays = any(worker.get("failing_relays") for worker in found)
+    show(found, as_json, _WORKER_COLUMNS | (_RELAY_COLUMN if has_failing_relays else {}))
     runs = [{**run, "worker": worker} for worker in found for run in worker["runs"]]
     if runs and not as_json:
         click.echo()
@@ -106,6 +108,7 @@ _WORKER_COLUMNS = {
     "sagas": _sagas,
     "pollers": lambda worker: map(_poller, worker["pollers"]),
 }
+_RELAY_COLUMN = {"failing relays": lambda worker: worker.get("failing_relays")}
 _RUN_COLUMNS = {
     "host": getter("worker", "host"),
     "pid": getter("worker", "pid"),

@@ -80,15 +80,23 @@ class WorkerPass:
             jobs += [_Job(partial(self._forget_earlier_runs, saga)) for saga in sagas]
         for each in pollers:
             jobs.append(_Job(partial(poller.poll_unfenced, each), poller.needs_async_client(each)))
-        jobs += [_Job(db._recover) for db in dict.fromkeys(databases)]
+        jobs += [self._relay(db, db._recover) for db in dict.fromkeys(databases)]
         if relay:
             found: list[Any] = [db for each in pollers for db in poller.databases_of(each)]
             others = dict.fromkeys(db for db in found if db not in databases)
-            jobs += [_Job(partial(_recover_if_possible, db)) for db in others]
+            jobs += [self._relay(db, partial(_recover_if_possible, db)) for db in others]
         for saga in sagas:
             attempt_runs = partial(saga.work, concurrency=CONCURRENCY, once=True)
             jobs.append(_Job(attempt_runs, needs_async_client(saga)))
         return jobs
+
+    def _relay(self, db: StepDatabase, recover: Callable[..., None]) -> _Job:
+        """Return a relay's job. An asynchronous source connects in the loop of its functions."""
+
+        async def beside_loop(_: object) -> None:
+            await asyncio.to_thread(recover, self._client, asyncio.get_running_loop())
+
+        return _Job(beside_loop, is_async=True) if db._is_async() else _Job(recover)
 
     async def _work_in_loop(self, jobs: list[_Job]) -> None:
         for job in jobs:
@@ -151,11 +159,13 @@ def _relayable(sagas: list[Saga], *, has_others: bool) -> list[StepDatabase]:
     return found
 
 
-def _recover_if_possible(db: StepDatabase, client: Client) -> None:
+def _recover_if_possible(
+    db: StepDatabase, client: Client, loop: asyncio.AbstractEventLoop | None = None
+) -> None:
     """Relay a poller's database, unless it is unsuitable. Most pollers use no outbox."""
     try:
         db.check_relay()
-        db._recover(client)
+        db._recover(client, loop)
     except (Misused, Malformed) as error:
         # Not for other causes, such as the open transaction of Django's fixture `db`, whose data
         # the rounds have not seen.

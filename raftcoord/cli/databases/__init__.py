@@ -5,6 +5,7 @@
 - `dsn`: chooses the database by `--dsn`.
 - `urls`: splits the value of `--dsn`.
 - `base`: what the commands need of a database.
+- `libpq_options`: translates and checks the options of a PostgreSQL URL.
 - `postgres`, `mysql`, `sqlite`: one database each. Only these import a driver.
 
 No message may show a password. Drivers never print the password that they were given, but they do

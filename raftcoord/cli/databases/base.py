@@ -22,6 +22,10 @@ class Database(ABC):
     def connect(self) -> AbstractContextManager[Any]:
         """Open a connection for the duration of a block. Raises CannotConnect."""
 
+    def check(self) -> None:
+        """Raise CannotConnect if the settings can never work, and the constructor accepts them."""
+        return
+
     def is_replaced(self) -> bool:
         """Return whether the last connection still works, but no longer leads to the database."""
         return False

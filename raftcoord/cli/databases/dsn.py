@@ -47,7 +47,7 @@ def database_of(dsn: str, *, detect_dead_host: bool = False, option: str = "--ds
     match scheme:
         case None if found := _WITHOUT_SLASHES.match(dsn):
             raise invalid(f"needs // after {found[0].strip()}", SCHEMES)
-        case None | "postgresql" | "postgres":
+        case None | "postgresql" | "postgres" | "postgis":
             try:
                 from raftcoord.cli.databases.postgres import Postgres
             except ImportError:

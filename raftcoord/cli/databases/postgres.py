@@ -10,7 +10,7 @@ from urllib.parse import quote
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from raftcoord.cli.databases import urls
+from raftcoord.cli.databases import libpq_options, urls
 from raftcoord.cli.databases.base import CannotConnect, Database
 
 FORM: Final = "postgresql://user:password@host:port/database"
@@ -25,11 +25,10 @@ _ADVICE: Final = (
     f"Use {FORM} ({urls.ENCODING_ADVICE}), or libpq's form: host=db password='with spaces'"
 )
 _UNKNOWN_OPTION: Final = re.compile(r'invalid (?:connection option|URI query parameter:) "(\w+)"')
-_ASYNCPG_SSL: Final = re.compile(r"(?<=[?&])ssl=(?=disable|allow|prefer|require|verify-)")
 
 
 class Postgres(Database):
-    """A PostgreSQL database. libpq checks the settings, at each attempt to connect.
+    """A PostgreSQL database. The constructor leaves its settings to `check` and `connect`.
 
     Args:
         dsn: a URL, or libpq's `keyword=value` settings.
@@ -49,14 +48,25 @@ class Postgres(Database):
         keywords = [each.keyword.decode() for each in psycopg.pq.Conninfo.get_defaults()]
         self._is_ambiguous = url.is_ambiguous(keywords)
         credentials = f"{quote(url.user, safe='')}:{quote(url.password, safe='')}"
-        self._dsn = f"postgresql://{credentials}@{_ASYNCPG_SSL.sub('sslmode=', url.address)}"
+        has_driver = "+" in dsn.partition("://")[0]
+        address = libpq_options.translated(url.address, has_driver=has_driver)
+        self._dsn = f"postgresql://{credentials}@{address}"
 
-    def connect(self) -> AbstractContextManager[Any]:
-        """Open a connection. Raises CannotConnect, also for invalid settings."""
+    def check(self) -> None:
+        self._settings()
+
+    def _settings(self) -> dict[str, Any]:
         try:
             settings = conninfo_to_dict(self._dsn)
         except (psycopg.Error, UnicodeError) as error:
             raise CannotConnect(self._syntax_error(str(error))) from None
+        if problem := libpq_options.problem(settings):
+            raise CannotConnect(f"--dsn {problem}")
+        return settings
+
+    def connect(self) -> AbstractContextManager[Any]:
+        """Open a connection. Raises CannotConnect, also for invalid settings."""
+        settings = self._settings()
         try:
             return psycopg.connect(make_conninfo("", **self._defaults | settings))
         except (psycopg.Error, UnicodeError) as error:  # the latter for an invalid host name

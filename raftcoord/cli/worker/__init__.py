@@ -23,7 +23,7 @@ from raftcoord.cli.databases.recover import PREFIX
 from raftcoord.cli.shared.common import CLIENT_NAME, NODES, duration, fail, tls_options, warn
 from raftcoord.cli.worker import loading, output, relays, running
 from raftcoord.cli.worker.stopping import STEPS_INTERRUPTED, Stop
-from raftcoord.client import Saga
+from raftcoord.client import Poller, Saga
 from raftcoord.client.sagas.steps import blocking_functions, needs_async_client, report_exits
 from raftcoord.client.transport import addresses
 from raftcoord.errors import RaftcoordError
@@ -86,8 +86,8 @@ def worker(
 
     The worker also does the work of `tx recover --follow` for each db=, and for each --database.
     With --database, it needs no saga or poller. A poller also runs if its database cannot be
-    relayed, which --log-level info shows. An outage of the cluster or of a database does not end
-    the worker.
+    relayed, with a warning. An outage of the cluster or of a database does not end the worker, nor
+    does a full cluster. `raftcoord workers` shows the relays that fail.
 
     After a signal, no further step starts, and the running ones may finish. A poller's keys move to
     the other workers when its running rounds have ended. A second signal ends the worker at once.
@@ -117,10 +117,11 @@ def worker(
     if not has_address:
         nodes = os.environ[addresses.NODES] = os.environ.get(addresses.NODES) or nodes
     output.configure_logging(log_level)
-    relayed = [] if no_relay else relays.declared_by(sagas, has_dsns=bool(dsns))
+    loop = relays.StepsLoop()
+    relayed = [] if no_relay else relays.declared_by(sagas, loop, has_dsns=bool(dsns))
     relayed += relays.named_by(dsns)
     if not no_relay:
-        relayed += relays.of_pollers(pollers, beside=sagas)
+        relayed += relays.of_pollers(pollers, loop, beside=sagas)
     for saga, name in sagas.items():
         report_exits(saga)
         _warn_of_blocking_functions(saga, name)
@@ -129,8 +130,9 @@ def worker(
             warn(f"the worker runs {', '.join(dict.fromkeys(names))}")
         if sagas or dsns:  # most pollers use no outbox
             _announce(relayed, no_relay=no_relay)
-        with relays.relaying(relayed, stop, prefix=prefix, nodes=nodes, ca=ca):
-            running.work_until_stopped([*sagas, *pollers], concurrency, stop, nodes=nodes, ca=ca)
+        with relays.relaying(relayed, loop, stop, prefix=prefix, nodes=nodes, ca=ca) as relaying:
+            declared: list[Saga | Poller] = [*sagas, *pollers]
+            running.work_until_stopped(declared, concurrency, stop, relaying, nodes=nodes, ca=ca)
     except RaftcoordError as error:
         fail(error)
     except SystemExit:  # with the step's own status, it could pass for an orderly stop

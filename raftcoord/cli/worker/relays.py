@@ -4,31 +4,40 @@ Each relay has its own thread and connection, and the process may end in the mid
 Another relay then takes over its rows after 10 seconds.
 
 Most pollers use their `db=` only for its fence, and their operator knows of no relay. So the relay
-of such a database is *quiet*: it warns of nothing until it has seen a row or a prepared part.
+of such a database is *quiet*: until it has seen a row or a prepared part, it warns only if it
+cannot look for them, and not of a missing rule in the cluster.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 import re
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, contextmanager
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
-from raftcoord.cli.databases.base import Database
+from raftcoord.cli.databases.base import CannotConnect, Database
 from raftcoord.cli.databases.dsn import database_of
 from raftcoord.cli.databases.following import FOLLOW_EVERY, RECONNECT, Findings, follow
 from raftcoord.cli.worker.stopping import Stop
-from raftcoord.client import Client, Misused, Poller, Saga
+from raftcoord.client import Client, Misused, Poller, Saga, Unavailable
 from raftcoord.client.pollers import poller
 from raftcoord.client.runtime import threads
 from raftcoord.client.sagas.steps import databases_of
-from raftcoord.errors import Malformed, printable
+from raftcoord.errors import (
+    LimitReached,
+    Malformed,
+    OutcomeUnknown,
+    RaftcoordError,
+    printable,
+)
 
 if TYPE_CHECKING:
     from raftcoord.contrib.sql import Part
@@ -38,6 +47,8 @@ LOG_EVERY: Final = 60.0
 """Seconds between two warnings about one database."""
 STALLED_AFTER: Final = 30.0
 """Seconds after which a round that has not ended is reported."""
+FAILING_AFTER: Final = 5.0
+"""Seconds for which a relay must fail before the cluster's health reports it."""
 FINISH_TIMEOUT: Final = 1.0
 """Seconds after a stop request in which the relays may release the rows that they have claimed."""
 _REMEDY: Final = f"pass its address as {OPTION} DSN, or --no-relay if another process relays it"
@@ -53,7 +64,27 @@ _PASSWORD: Final = re.compile(
     r"""(?<=://)[^\s:/]*:\S*(?=@)|(?<=password=)(?:'[^']*'|[^\s&"]+)""", re.IGNORECASE
 )
 """The credentials of a URL, or the value of a password, in an error that quotes an address."""
+_OF_THE_CLUSTER: Final = Unavailable, OutcomeUnknown, LimitReached
+"""Errors that say nothing about a relay. The cluster has its own alerts for their causes."""
 _log: Final = logging.getLogger("raftcoord.relay")
+
+
+StepsLoop = Future[asyncio.AbstractEventLoop]
+"""The event loop of the asynchronous sagas and pollers, once it runs."""
+
+
+class Relaying(NamedTuple):
+    """What the rest of the worker needs of its relays.
+
+    Attributes:
+        failing: returns the labels of the failing ones.
+        await_end: waits for their end after the stop, as long as that allows.
+        loop: must be set once the event loop runs.
+    """
+
+    failing: Callable[[], list[str]]
+    await_end: Callable[[], None]
+    loop: StepsLoop
 
 
 class _Declared(Database):
@@ -61,11 +92,13 @@ class _Declared(Database):
 
     error = Exception
 
-    def __init__(self, db: Any) -> None:
+    def __init__(self, db: Any, loop: StepsLoop) -> None:
         self._db = db
+        self._loop = loop
 
     def connect(self) -> AbstractContextManager[Any]:
-        manager: AbstractContextManager[Any] = self._db.connect_relay()
+        loop = self._loop.result() if self._db._is_async() else None
+        manager: AbstractContextManager[Any] = self._db.connect_relay(loop)
         return manager
 
     def describe(self, error: Exception) -> str:
@@ -95,21 +128,31 @@ class Relay:
         self._warned_at = -math.inf
         self._owes_all_clear = False
         self._has_checked_tables = False
+        self._is_connected = False
+        self._failing_since = math.inf
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether it has failed or hung for long enough to need an operator."""
+        return time.monotonic() >= self._failing_since + FAILING_AFTER
 
     def run(self, client: Client, prefix: str, stop: threading.Event) -> None:
         """Relay until the stop, and connect again after each failure."""
         try:
             while True:
                 self._active_at = time.monotonic()
+                self._is_connected = False
                 try:
                     self._use_connection(client, prefix, stop)
                 except Exception as error:  # noqa: BLE001  # raised by any driver, or by user code
-                    if isinstance(error, Malformed) and error.fields.get("field") == "databases":
+                    if _is_unsuitable(error):
                         self._give_up(error)
                         return
                     if not stop.is_set():  # the stop closes the client
                         cause = self._database.one_line(error).replace("--dsn", OPTION)
-                        self._warn(f"failed, and retries: {cause}")
+                        failed = "failed" if self._is_connected else "cannot connect"
+                        is_own = not isinstance(error, _OF_THE_CLUSTER)
+                        self._warn(f"{failed}, and retries: {cause}", is_failure=is_own)
                 if stop.wait(FOLLOW_EVERY if self._is_quiet else RECONNECT):
                     return
         finally:
@@ -120,16 +163,18 @@ class Relay:
         if (seconds := time.monotonic() - self._active_at) > STALLED_AFTER:
             self._warn(
                 f"has been in one round for {seconds:.0f} s: check whether the database hangs, or"
-                " has a large backlog (`raftcoord tx backlog`)"
+                " has a large backlog (`raftcoord tx backlog`)",
+                is_failure=not self._is_connected,
             )
 
     def _use_connection(self, client: Client, prefix: str, stop: threading.Event) -> None:
-        from raftcoord.contrib.sql import backlog, recovery
+        from raftcoord.contrib.sql import recovery
 
         with self._database.connect() as connection:
+            self._is_connected = True
             if self._is_quiet:
-                with suppress(Exception):  # the driver's; the recovery may need fewer rights
-                    self._is_quiet = not any(backlog(connection))
+                self._note_success()
+                self._is_quiet = _is_unused(connection)
             elif not self._has_checked_tables and recovery.lacks_tables(connection):
                 _log.warning(_NO_TABLES, self.label)
             self._has_checked_tables = True
@@ -152,32 +197,64 @@ class Relay:
         for part in findings.parts:
             level, text = _describe(part, findings.reasons)
             _log.log(level, "%s: %s", self.label, printable(text))
-        if findings.refusal is not None:
+        if findings.refusal is None:
+            self._note_success()
+        else:
+            self._failing_since = math.inf  # the outbox is delivered, and most have no parts
             self._warn(f"cannot finish prepared parts: {findings.refusal}", is_outage=False)
-        elif self._owes_all_clear:
+
+    def _note_success(self) -> None:
+        self._failing_since = math.inf
+        if self._owes_all_clear:
             self._owes_all_clear = False
             # At the level of the failure, which would otherwise seem to last.
             _log.warning("the relay of %s works again", self.label)
 
-    def _warn(self, text: str, *, is_outage: bool = True) -> None:
-        """Log a problem, unless one was logged in the last `LOG_EVERY` seconds."""
-        if self._is_quiet:
+    def _warn(self, text: str, *, is_outage: bool = True, is_failure: bool = False) -> None:
+        """Log a problem, unless one was logged in the last `LOG_EVERY` seconds.
+
+        Args:
+            is_outage: its end is logged too.
+            is_failure: it counts towards `is_failing`.
+        """
+        if self._is_quiet and self._is_connected:
             _log.debug("the relay of %s %s", self.label, printable(text))
-        elif time.monotonic() >= self._warned_at + LOG_EVERY:
+            return
+        if is_failure:
+            self._failing_since = min(self._failing_since, time.monotonic())
+        if time.monotonic() >= self._warned_at + LOG_EVERY:
             self._warned_at = time.monotonic()
             self._owes_all_clear = is_outage
             _log.warning("the relay of %s %s", self.label, printable(text))
 
-    def _give_up(self, error: Malformed) -> None:
-        """Report a driver that has no recovery, which no retry would change."""
+    def _give_up(self, error: Exception) -> None:
+        """Report a kind of connection that has no recovery, which no retry would change."""
+        self._failing_since = math.inf
         if self._is_quiet:
-            _log.info(_NOT_RELAYED, f"{self.label} is not relayed, because {error}")
+            _log.warning(_NOT_RELAYED, f"{self.label} is not relayed, because {error}")
         elif self._is_optional:
             _log.warning(
                 "%s is not relayed: %s; check that a %s names it", self.label, error, OPTION
             )
         else:
+            self._failing_since = -math.inf
             _log.error("%s is not relayed, because %s: %s", self.label, error, _REMEDY)
+
+
+def _is_unused(connection: Any) -> bool:
+    """Return whether the outbox is known to be empty. Raises if the connection has no recovery."""
+    from raftcoord.contrib.sql import backlog
+
+    try:
+        return not any(backlog(connection))
+    except Exception as error:
+        if _is_unsuitable(error):
+            raise
+        return False  # the recovery may need fewer rights, and otherwise reports the error
+
+
+def _is_unsuitable(error: Exception) -> bool:
+    return isinstance(error, RaftcoordError) and error.fields.get("field") == "databases"
 
 
 def _describe(part: Part, reasons: Mapping[str, str]) -> tuple[int, str]:
@@ -201,13 +278,17 @@ def named_by(dsns: Iterable[str]) -> list[Relay]:
     for position, dsn in enumerate(dsns, 1):
         try:
             database = database_of(dsn, detect_dead_host=True, option=OPTION)
+            database.check()
         except Malformed as error:
             raise click.UsageError(error.detail.replace("--dsn", OPTION)) from None
+        except CannotConnect as error:
+            cause = str(error).replace("--dsn", OPTION)
+            raise click.UsageError(f"{OPTION} {position} can never connect: {cause}") from None
         relays.setdefault(dsn, Relay(f"{OPTION} {position}", database))
     return list(relays.values())
 
 
-def declared_by(sagas: Mapping[Saga, str], *, has_dsns: bool) -> list[Relay]:
+def declared_by(sagas: Mapping[Saga, str], loop: StepsLoop, *, has_dsns: bool) -> list[Relay]:
     """Return a relay for each `db=` of the sagas.
 
     Args:
@@ -225,11 +306,13 @@ def declared_by(sagas: Mapping[Saga, str], *, has_dsns: bool) -> list[Relay]:
                 raise click.UsageError(f"{name}: {error.detail}; {_REMEDY}") from None
             _log.warning("%s; check that a %s names it", error.detail, OPTION)
         else:
-            relays.append(Relay(str(db), _Declared(db), is_optional=has_dsns))
+            relays.append(Relay(str(db), _Declared(db, loop), is_optional=has_dsns))
     return relays
 
 
-def of_pollers(pollers: Iterable[Poller], *, beside: Iterable[Saga]) -> list[Relay]:
+def of_pollers(
+    pollers: Iterable[Poller], loop: StepsLoop, *, beside: Iterable[Saga]
+) -> list[Relay]:
     """Return a quiet relay for each `db=` that can be relayed, unless a saga has it too."""
     of_sagas = {db for saga in beside for db in databases_of(saga)}
     databases: list[Any] = [db for each in pollers for db in poller.databases_of(each)]
@@ -238,25 +321,32 @@ def of_pollers(pollers: Iterable[Poller], *, beside: Iterable[Saga]) -> list[Rel
         try:
             db.check_relay()
         except Misused as error:
-            _log.info(_NOT_RELAYED, error.detail)
+            _log.warning(_NOT_RELAYED, error.detail)
         else:
-            relays.append(Relay(str(db), _Declared(db), is_quiet=True))
+            relays.append(Relay(str(db), _Declared(db, loop), is_quiet=True))
     return relays
 
 
 @contextmanager
 def relaying(
-    relays: list[Relay], stop: Stop, *, prefix: str, nodes: str, ca: str | None
-) -> Iterator[None]:
+    relays: list[Relay], loop: StepsLoop, stop: Stop, *, prefix: str, nodes: str, ca: str | None
+) -> Iterator[Relaying]:
     """Run the relays until the stop, which the block must request before it ends."""
     if not relays:
-        yield
+        yield Relaying(failing=list, await_end=lambda: None, loop=loop)
         return
 
     def watch() -> None:
         while not stop.requested.wait(STALLED_AFTER / 3):
             for relay in relays:
                 relay.warn_if_stalled()
+
+    def failing() -> list[str]:
+        return [relay.label for relay in relays if relay.is_failing]
+
+    def await_end() -> None:
+        for thread in running:
+            thread.join(stop.spare_time(FINISH_TIMEOUT))
 
     # The steps have another client, so that no request of theirs queues behind a relay's.
     with Client(nodes, ca=ca) as client:
@@ -265,6 +355,5 @@ def relaying(
             for relay in relays
         ]
         threads.start("raftcoord-relay-watch", watch)
-        yield
-        for thread in running:
-            thread.join(stop.spare_time(FINISH_TIMEOUT))
+        yield Relaying(failing=failing, await_end=await_end, loop=loop)
+        await_end()

@@ -10,13 +10,20 @@ from functools import partial
 
 from raftcoord.cli.worker.announcement import announced
 from raftcoord.cli.worker.loading import needs_async_client
+from raftcoord.cli.worker.relays import Relaying
 from raftcoord.cli.worker.stopping import Stop
 from raftcoord.client import AsyncClient, Client, Poller, Saga
 from raftcoord.client.runtime import threads, waits
 
 
 def work_until_stopped(
-    declared: list[Saga | Poller], concurrency: int, stop: Stop, *, nodes: str, ca: str | None
+    declared: list[Saga | Poller],
+    concurrency: int,
+    stop: Stop,
+    relaying: Relaying,
+    *,
+    nodes: str,
+    ca: str | None,
 ) -> None:
     """Run each blocking one in a thread, and all others in one event loop, until all have ended.
 
@@ -26,14 +33,17 @@ def work_until_stopped(
     blocking = [each for each in declared if each not in asynchronous]
     jobs = []
     async_client = AsyncClient(nodes, ca=ca) if asynchronous else None
-    with Client(nodes, ca=ca) as client, announced(client, async_client, declared, concurrency):
+    with (
+        Client(nodes, ca=ca) as client,
+        announced(client, async_client, declared, concurrency, relaying.failing),
+    ):
         if not declared:
             stop.requested.wait()
         for each in blocking:
             work = partial(each.work, client, concurrency=concurrency, stop=stop.requested)
             jobs.append(_spawn(work, stop))
         if async_client is not None:
-            in_loop = _work_in_loop(asynchronous, async_client, concurrency, stop)
+            in_loop = _work_in_loop(asynchronous, async_client, concurrency, stop, relaying)
             jobs.append(_spawn(partial(asyncio.run, in_loop), stop))
         for job in jobs:
             waits.for_any([job])
@@ -60,9 +70,14 @@ def _spawn(work: Callable[[], None], stop: Stop) -> Future[None]:
 
 
 async def _work_in_loop(
-    declared: list[Saga | Poller], client: AsyncClient, concurrency: int, stop: Stop
+    declared: list[Saga | Poller],
+    client: AsyncClient,
+    concurrency: int,
+    stop: Stop,
+    relaying: Relaying,
 ) -> None:
     loop = asyncio.get_running_loop()
+    relaying.loop.set_result(loop)
     stopped = asyncio.Event()
 
     def pass_on() -> None:
@@ -78,4 +93,12 @@ async def _work_in_loop(
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         stop.request()
         await asyncio.wait(tasks)
+    await asyncio.to_thread(relaying.await_end)  # their connections need this loop
+    await _close_pools()
     await asyncio.gather(*tasks)
+
+
+async def _close_pools() -> None:
+    from raftcoord.contrib.sql.connecting import opened_pools
+
+    await opened_pools.close_in_loop()

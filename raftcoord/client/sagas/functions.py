@@ -1,5 +1,6 @@
 """The program's functions in a `Saga`: its steps, their undos, and its hooks."""
 
+import asyncio
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -48,8 +49,12 @@ class StepDatabase(ABC):
         """Raise Misused if it is known without a connection that the outbox cannot be relayed."""
 
     @abstractmethod
-    def _recover(self, client: "Client") -> None:
-        """Run one `sql.recover`, for a test."""
+    def _is_async(self) -> bool:
+        """Return whether its connections are known to be asynchronous."""
+
+    @abstractmethod
+    def _recover(self, client: "Client", loop: asyncio.AbstractEventLoop | None = None) -> None:
+        """Run one `sql.recover`, for a test. `loop` is that of an asynchronous source."""
 
 
 def _no_undo(message: Message) -> None:

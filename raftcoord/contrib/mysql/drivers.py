@@ -13,6 +13,7 @@ from typing import Any, ClassVar
 from raftcoord.contrib.mysql.codes import code_of
 from raftcoord.contrib.mysql.sessions import MySql
 from raftcoord.contrib.mysql.xa import MySqlRecords, XaParts
+from raftcoord.contrib.sql.operations.driver import Call, Driver
 from raftcoord.contrib.sql.operations.parts import Parts
 from raftcoord.contrib.sql.operations.records import Records
 
@@ -115,6 +116,25 @@ class _Asynchronous(_Common):
 
     async def _close(self) -> None:
         self.connection.close()
+
+    def bridged(self, call: Call) -> Driver:
+        return _Bridged(self, call)
+
+
+class _Bridged(_Common):
+    def __init__(self, inner: _Asynchronous, call: Call) -> None:
+        super().__init__(inner.connection)
+        self._inner = inner
+        self._call = call
+
+    async def _execute(self, statement: str) -> Sequence[Sequence[object]]:
+        return self._call(self._inner._execute(statement))
+
+    def _is_closed(self) -> bool:
+        return self._inner._is_closed()
+
+    async def _close(self) -> None:
+        self._call(self._inner._close())
 
 
 class Aiomysql(_Asynchronous):

@@ -14,7 +14,7 @@ from typing import Any, Final, Literal, LiteralString
 
 from raftcoord.contrib.postgres import timeouts
 from raftcoord.contrib.postgres.sessions import Postgres
-from raftcoord.contrib.sql.blocking import scope
+from raftcoord.contrib.sql.blocking import complete, scope
 from raftcoord.contrib.sql.operations.driver import Rows
 from raftcoord.contrib.stalls import warn_if_blocked
 
@@ -44,7 +44,7 @@ def own_settings() -> LiteralString:
 
 
 class Preparing(Postgres):
-    """A connection of psycopg 3 or asyncpg."""
+    """A connection of psycopg 3 or asyncpg, or one of psycopg2 during recovery."""
 
     async def fetch(self, query: LiteralString, *values: object) -> Rows:
         """Execute a single statement like `run`, and return its rows."""
@@ -99,6 +99,10 @@ class Preparing(Postgres):
         """Return the rows of a statement that is executed in a transaction of its own."""
         async with self.alone():
             return await self.fetch(query, *values)
+
+    def query_alone(self, query: LiteralString, *values: object) -> Rows:
+        """Return the rows of `run_alone` on a blocking connection, for recovery."""
+        return complete(self.run_alone(query, *values))
 
     async def read_alone(self, query: LiteralString) -> tuple[Any, ...]:
         """Return the only row of a query like `run_alone`, in as few round trips as possible."""

@@ -11,7 +11,7 @@ import math
 from typing import Final
 
 from raftcoord.client import Client
-from raftcoord.contrib.postgres.drivers.psycopg3 import Psycopg
+from raftcoord.contrib.postgres.preparing import Preparing
 from raftcoord.contrib.postgres.schema import DURABLE
 from raftcoord.contrib.sql.delivery import REJECTIONS, reason
 from raftcoord.contrib.sql.operations import records
@@ -23,7 +23,7 @@ REJECTIONS_READ: Final = 10_000
 """Most rejected messages that `rejections` reads. No index orders them by age."""
 
 # Without the subquery, the planner rewrites `= false` to `error is null`, which misses the index.
-_IS_REJECTED: Final = "(error is not null) = (select %s)"
+_IS_REJECTED: Final = "(error is not null) = (select %s::boolean)"
 # A sender's commit can be visible before it is durable. This later commit makes it durable.
 _CLAIM: Final = f"""
 with batch as (
@@ -36,18 +36,18 @@ returning key, urls::text, meta::text, (select date_part('epoch', max(due)) from
 """
 _SETTLE: Final = """
 with accepted as (delete from raftcoord.outbox where key = any(%s))
-update raftcoord.outbox set due = now(), error = coalesce(%s::json ->> key, error)
+update raftcoord.outbox set due = now(), error = coalesce(%s::text::json ->> key, error)
 where key = any(%s)
 """
 
 
-def has_table(db: Psycopg, table: str) -> bool:
+def has_table(db: Preparing, table: str) -> bool:
     """Return whether one of the library's tables exists, and the role may delete its rows."""
     query = "select has_table_privilege(to_regclass(%s), 'delete')"
     return db.query_alone(query, f"raftcoord.{table}") == [(True,)]
 
 
-def now_if_used(db: Psycopg, table: str) -> float | None:
+def now_if_used(db: Preparing, table: str) -> float | None:
     """Return the database's time in seconds, or None if the table is missing or has no pages.
 
     Such a table needs no rights: SETUP also creates it if it is not used.
@@ -57,7 +57,7 @@ def now_if_used(db: Psycopg, table: str) -> float | None:
     return rows[0][0] if rows else None
 
 
-def deliver(client: Client, db: Psycopg, *, rejected: bool = False) -> list[Sent]:
+def deliver(client: Client, db: Preparing, *, rejected: bool = False) -> list[Sent]:
     """Pass the messages that are waiting now to the cluster, and return those that it accepted.
 
     Args:
@@ -78,7 +78,7 @@ def deliver(client: Client, db: Psycopg, *, rejected: bool = False) -> list[Sent
     return sent
 
 
-def _submit(client: Client, db: Psycopg, rows: Rows) -> list[Sent]:
+def _submit(client: Client, db: Preparing, rows: Rows) -> list[Sent]:
     """Submit claimed rows; delete the accepted ones and release the others."""
     sent = []
     remaining: dict[str, str | None] = {row[0]: None for row in rows}
@@ -98,7 +98,7 @@ def _submit(client: Client, db: Psycopg, rows: Rows) -> list[Sent]:
     return sent
 
 
-def rejections(db: Psycopg) -> dict[str, str]:
+def rejections(db: Preparing) -> dict[str, str]:
     """Return the reasons for the oldest `BATCH` rejected rows of each table, by key."""
     found: dict[str, str] = {}
     if has_table(db, "outbox"):

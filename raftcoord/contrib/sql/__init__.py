@@ -19,6 +19,7 @@ This package has the course of each function, and no SQL of any one database. Th
 - `transactions`, `database`, `participants`, `steps`, `outbox`, `backlog`, `fences`, `recovery`,
   `tables`: the public functions.
 - `sources`: the engines, pools and functions from which a `Database` takes its connections.
+- `connecting`: the relay's connection beside such a source, and the pools that the library opens.
 - `rounds`: the transaction around a `Poller`'s function, or a lock's block.
 - `locks`: the block of `Database.lock`.
 - `two_phase`: the course of a transaction.

@@ -11,7 +11,7 @@ from raftcoord.contrib.sql.orms.wrappers import async_unwrap, kind_of, unwrap
 from raftcoord.errors import Malformed
 
 _BLOCKING: Final = {
-    "psycopg.Connection": "postgres.records.RecoveringPsycopg",
+    "psycopg.Connection": "postgres.drivers.psycopg3.Psycopg",
     "psycopg2.extensions.connection": "postgres.drivers.psycopg2.Psycopg2",
     "pymysql.connections.Connection": "mysql.drivers.PyMySql",
     "MySQLdb.connections.Connection": "mysql.drivers.MysqlClient",
@@ -40,6 +40,8 @@ def blocking(connection: Any, *, twin: str | None = None, begins: bool = False) 
         twin: the public function that takes the other kind of connection, for the error message.
         begins: the library will begin a transaction, instead of joining the user's.
     """
+    if isinstance(connection, Driver):  # from `Database.connect_relay`
+        return connection
     remedy = _USE_A_THREAD if twin is None else f"use {twin}"
     found, orm = unwrap(connection, remedy, begins=begins)
     driver = _find(_BLOCKING, found)

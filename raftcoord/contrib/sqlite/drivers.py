@@ -4,7 +4,7 @@ import sqlite3
 from collections.abc import Callable
 from typing import TypeVar
 
-from raftcoord.contrib.sql.operations.driver import unusable
+from raftcoord.contrib.sql.operations.driver import Call, Driver, unusable
 from raftcoord.contrib.sqlite.sessions import Sqlite
 
 T = TypeVar("T")
@@ -34,3 +34,16 @@ class Aiosqlite(Sqlite):
             raise unusable("closed")
         result: T = await self.connection._execute(function, self.connection._connection)
         return result
+
+    def bridged(self, call: Call) -> Driver:
+        return _Bridged(self, call)
+
+
+class _Bridged(Sqlite):
+    def __init__(self, inner: Aiosqlite, call: Call) -> None:
+        super().__init__(inner.connection)
+        self._inner = inner
+        self._call = call
+
+    async def _use(self, function: Callable[[sqlite3.Connection], T]) -> T:
+        return self._call(self._inner._use(function))

@@ -153,6 +153,7 @@ export default {
   "problem.handoff-overdue": "哈希环 {ring} 的成员 {member}（会话 {session}）已有 {seconds} 未完成交接，它交出的键无人负责：请修复或停止其进程；若某个分区的任务没有停止，该进程的日志会指出是哪个分区；务必在进程停止后再结束其会话",
   "problem.more-handoffs-overdue": "还有 {count} 个哈希环成员交接超时",
   "problem.callbacks-fail": "{count} 个事务的步骤或回调持续失败；最早的是事务 {transaction}，参与者为 {participant}（{error}）：请修复该参与者；`raftcoord tx ls` 可查看全部错误",
+  "problem.relays-fail": "{count} 个中继无法使用其数据库；其中之一是 {database} 的中继，位于会话为 {session} 的工作进程：`raftcoord workers` 可查看这些工作进程，原因见其日志",
   "problem.step-overdue": "{count} 个步骤、补偿或钩子运行时间过长；最久的是事务 {transaction}（{saga}）的 {step}，已在 {process} 中运行 {seconds}：请修复它所等待的服务，或停止该进程，由其他工作进程重试；如果确实需要这么久，请调高 health.max_step_age 或该 Saga 的 attempt_timeout",
   "problem.run-unattended": "{count} 个待执行的 Saga 没有工作进程接手；事务 {transaction}（{saga}）已在 {step} 等待 {seconds}：请为该 Saga 启动 `raftcoord worker`，或检查它的工作进程；如果工作进程只是定时运行，请调高 health.max_step_age",
   "problem.transaction-stays-open": "事务 {transaction} 已持续 {seconds} 未决：`raftcoord tx ls --state {state}` 可查看它和其他事务在等待什么",

@@ -137,6 +137,11 @@ PROBLEMS: Final = {
         " at participant {participant} ({error}): repair the participant; `raftcoord tx ls` shows"
         " all errors"
     ),
+    "relays-fail": (
+        "relays that cannot use their database: {count}; one is that of {database}, in the worker"
+        " with session {session}: `raftcoord workers` shows the workers, and their logs have the"
+        " cause"
+    ),
     "step-overdue": (
         "steps, undos or hooks that have been running for too long: {count}; the longest is {step}"
         " of transaction {transaction} ({saga}), for {seconds} in {process}: repair what it waits"

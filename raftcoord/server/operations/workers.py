@@ -21,6 +21,7 @@ from raftcoord.commands import Need, name_of_key, transaction_need
 from raftcoord.machine.sessions import Session
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.health.backlog import poller_status
+from raftcoord.server.operations.health.relays import failing_relays
 from raftcoord.server.operations.telemetry.pollers import plausible_count
 from raftcoord.server.runs.names import FORGETTING, MARKER
 from raftcoord.server.schemas import workers as schemas
@@ -96,6 +97,7 @@ class Process:
             "sagas": sagas,
             "pollers": pollers,
             "omitted": omitted + (0 if announced is None else plausible_count(announced.omitted)),
+            "failing_relays": failing_relays(self.first.meta),
             "run_count": self.run_count,
             "runs": self._longest_runs(),
         }

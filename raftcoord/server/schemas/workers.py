@@ -63,6 +63,7 @@ class Worker(TypedDict):
         sagas: the start of the keys of each of its sagas, such as `steps/order/`.
         pollers: its pollers.
         omitted: the number of further sagas and pollers, which did not fit.
+        failing_relays: the databases that it cannot relay, by their names in its log.
         run_count: the number of runs that it is executing and that the caller may read.
         runs: the 20 of those whose functions have been running longest, in that order.
     """
@@ -80,6 +81,7 @@ class Worker(TypedDict):
     sagas: list[str]
     pollers: list[WorkerPoller]
     omitted: int
+    failing_relays: list[str]
     run_count: int
     runs: list[WorkerRun]
 

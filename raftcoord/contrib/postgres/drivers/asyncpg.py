@@ -5,10 +5,11 @@ from contextlib import AbstractContextManager, asynccontextmanager, contextmanag
 from importlib import import_module
 from typing import Any, Final, Literal, LiteralString
 
+from raftcoord.contrib.postgres.drivers.recovering import Bridged
 from raftcoord.contrib.postgres.parts import PostgresParts
 from raftcoord.contrib.postgres.preparing import Preparing
 from raftcoord.contrib.postgres.sessions import REPLICATION_WAIT, AsyncPostgres
-from raftcoord.contrib.sql.operations.driver import Rows
+from raftcoord.contrib.sql.operations.driver import Call, Driver, Rows
 from raftcoord.contrib.sql.operations.parts import Parts
 
 _asyncpg = import_module("asyncpg")
@@ -123,6 +124,9 @@ class Asyncpg(AsyncPostgres, Preparing):
 
     def parts(self) -> Parts:
         return PostgresParts(self)
+
+    def bridged(self, call: Call) -> Driver:
+        return Bridged(self, call)
 
     def around_part(self) -> AbstractContextManager[None]:
         return self.orm.forbid_ending(_PART_ENDS_ITSELF)

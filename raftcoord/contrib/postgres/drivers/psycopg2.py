@@ -3,12 +3,14 @@
 from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from importlib import import_module
-from typing import Any, LiteralString
+from typing import Any, Literal, LiteralString
 
+from raftcoord.contrib.postgres.drivers.recovering import Recovering
 from raftcoord.contrib.postgres.sessions import Postgres
 from raftcoord.contrib.sql.blocking import awaitable
 from raftcoord.contrib.sql.operations.driver import Barrier, Rows
 from raftcoord.contrib.sql.operations.orm import Orm
+from raftcoord.contrib.sql.operations.records import Records
 
 _psycopg2 = import_module("psycopg2")
 
@@ -93,3 +95,25 @@ class Psycopg2(Postgres):
             self.after_commit()
         if self._warnings:
             raise _psycopg2.OperationalError(f"{self.names()[1]}: {self._warnings[0].strip()}")
+
+    def records(self) -> Records:
+        return _Recovering(self.connection).records()
+
+
+class _Recovering(Recovering, Psycopg2):
+    """A psycopg2 connection during recovery, beneath any ORM."""
+
+    def _own_transaction(self) -> AbstractAsyncContextManager[object]:
+        return self.transaction()
+
+    async def end_prepared(self, verb: Literal["commit", "rollback"], gid: str) -> None:
+        end = self.connection.tpc_commit if verb == "commit" else self.connection.tpc_rollback
+        end(gid)
+
+    @contextmanager
+    def replicated(self) -> Iterator[None]:
+        # As in `record_step`: recovery's own statements cause no other notice.
+        self._warnings.clear()
+        self.connection.notices = self._warnings
+        with super().replicated():
+            yield

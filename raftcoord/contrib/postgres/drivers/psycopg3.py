@@ -19,12 +19,15 @@ from psycopg.rows import tuple_row
 from psycopg.types.string import TextLoader
 
 from raftcoord.client.work.adapters import resolve
+from raftcoord.contrib.postgres.drivers.recovering import Bridged
 from raftcoord.contrib.postgres.parts import PostgresParts
 from raftcoord.contrib.postgres.preparing import Preparing, own_settings
+from raftcoord.contrib.postgres.records import PostgresRecords
 from raftcoord.contrib.postgres.sessions import REPLICATION_WAIT, AsyncPostgres
-from raftcoord.contrib.sql.blocking import awaitable, complete
-from raftcoord.contrib.sql.operations.driver import Rows
+from raftcoord.contrib.sql.blocking import awaitable
+from raftcoord.contrib.sql.operations.driver import Call, Driver, Rows
 from raftcoord.contrib.sql.operations.parts import Parts
+from raftcoord.contrib.sql.operations.records import Records
 from raftcoord.errors import TransactionDecided
 
 Connection = psycopg.Connection[Any]
@@ -159,9 +162,8 @@ class Psycopg(_Common):
         cursor.adapters.register_loader("text", _Text)
         return cursor.execute(query, values or None, prepare=False)
 
-    def query_alone(self, query: LiteralString, *values: object) -> Rows:
-        """Return the rows of `run_alone`, for recovery, which is not a coroutine."""
-        return complete(self.run_alone(query, *values))
+    def records(self) -> Records:
+        return PostgresRecords(self)
 
     def transaction(self) -> AbstractAsyncContextManager[object]:
         return awaitable(self.connection.transaction())
@@ -192,6 +194,9 @@ class AsyncPsycopg(_Common, AsyncPostgres):
                     await connection.close()
                 raise
             yield
+
+    def bridged(self, call: Call) -> Driver:
+        return Bridged(self, call)
 
     def _open_blocks(self) -> int:
         """Return psycopg's count of open blocks. It is private, so a later version may lack it."""

@@ -20,10 +20,11 @@ from typing import Any
 from raftcoord.client import Grant, Lock, Unavailable
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import complete
+from raftcoord.contrib.sql.connecting import beside
 from raftcoord.contrib.sql.fences import fence
 from raftcoord.contrib.sql.locks.losses import ensure_kept, explaining_fence
 from raftcoord.contrib.sql.operations.driver import Driver
-from raftcoord.contrib.sql.sources import Source, connect_beside_django
+from raftcoord.contrib.sql.sources import Source
 from raftcoord.errors import OutcomeUnknown
 
 LockOf = Callable[[Sequence[str]], Lock]
@@ -117,8 +118,8 @@ def _ensure_table(django: Any) -> None:
     """
     db = databases.blocking(django)
     if complete(_needs_table(db)):
-        with connect_beside_django(django.alias) as beside:
-            complete(databases.blocking(beside, begins=True).create_table_of_fences())
+        with beside.django(django.alias) as second:
+            complete(databases.blocking(second, begins=True).create_table_of_fences())
 
 
 async def _needs_table(db: Driver) -> bool:

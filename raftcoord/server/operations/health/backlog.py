@@ -17,6 +17,7 @@ from raftcoord.machine.transactions.failures import Failure
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.health import sagas
+from raftcoord.server.operations.health.relays import FailingRelays
 from raftcoord.server.operations.health.sagas import RunSurveyor, StalledRuns
 
 SCAN_BATCH: Final = 5_000
@@ -77,6 +78,7 @@ class Backlog(NamedTuple):
 
     handoffs: Handoffs
     failures: Failures
+    relays: FailingRelays
     runs: StalledRuns
 
 
@@ -85,14 +87,14 @@ class Surveyor:
 
     def __init__(self) -> None:
         self._running = asyncio.Lock()
-        self._last: tuple[Handoffs, Failures] | None = None
+        self._last: tuple[Handoffs, Failures, FailingRelays] | None = None
         self._valid_until = 0.0
         self._runs = RunSurveyor()
 
     async def survey(
         self, gateway: Gateway, health: HealthConfig, *, must_be_complete: bool = False
     ) -> Backlog:
-        """Scan the ring members, the callbacks and the runs of sagas.
+        """Scan the ring members, the callbacks, the sessions and the runs of sagas.
 
         Args:
             must_be_complete: wait for a long scan of the runs. The result before it can be of any
@@ -104,12 +106,12 @@ class Surveyor:
         async with self._running:
             if self._last is None or now() >= self._valid_until:
                 handoffs = await _handoffs(gateway, health.max_handoff_age)
-                self._last = handoffs, await _failures(machine)
+                self._last = handoffs, await _failures(machine), await _relays(machine)
                 members, callbacks = machine.rings.handoff, machine.transactions.callbacks
                 rows = (
                     len(members.incarnations) + len(callbacks.table) + len(callbacks.failures.table)
                 )
-                self._valid_until = now() + rows // ROWS_PER_SECOND
+                self._valid_until = now() + (rows + len(machine.sessions.table)) // ROWS_PER_SECOND
             return Backlog(*self._last, runs)
 
 
@@ -159,6 +161,13 @@ async def _failures(machine: Machine) -> Failures:
                     if first is None or number < first[0]:
                         first = number, participant, row
     return Failures(failing, len(numbers), first, sorted(ids))
+
+
+async def _relays(machine: Machine) -> FailingRelays:
+    found = FailingRelays()
+    async for rows in _slices(machine.sessions.table.rows, "meta"):
+        found = found.plus(session for _, session in rows if session.expires > machine.clock)
+    return found
 
 
 async def _slices(rows: Mapping[_K, _V], having: str) -> AsyncIterator[Iterator[tuple[_K, _V]]]:

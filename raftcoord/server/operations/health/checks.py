@@ -9,6 +9,7 @@ from raftcoord.commands import BudgetBounds, Need
 from raftcoord.consensus.rules.slow_disks import delays_elections, majority_sync
 from raftcoord.consensus.settings import CoreSettings
 from raftcoord.consensus.status import LAGGING, NodeStatus, PeerStatus, available_voters
+from raftcoord.errors import printable
 from raftcoord.machine.budget import MEMORY
 from raftcoord.machine.machine import Machine
 from raftcoord.machine.store.alarms import Alarm
@@ -25,6 +26,7 @@ from raftcoord.server.operations.health.capacity import (
     large_shares,
     shortages,
 )
+from raftcoord.server.operations.health.relays import FailingRelays
 from raftcoord.server.operations.health.sagas import StalledRuns
 from raftcoord.server.operations.health.shares import HIDDEN, full_shares, may_name
 from raftcoord.server.operations.health_problems import HealthProblem
@@ -71,6 +73,7 @@ def problems_of(
         *context.extra_problems(),
         *_handoff_problems(backlog.handoffs, may_read),
         *_credential_problems(context, may_read),
+        *_relay_problems(backlog.relays, may_read),
         *_callback_problems(backlog.failures, may_read),
         *_saga_problems(backlog.runs, may_read),
         *_transaction_problems(context),
@@ -271,6 +274,15 @@ def _credential_problems(context: HealthSources, may_read: MayRead) -> Iterator[
             identity=identity,
             seconds=first.left,
         )
+
+
+def _relay_problems(failing: FailingRelays, may_read: MayRead) -> Iterator[HealthProblem]:
+    if failing.first is not None:
+        session, database = failing.first
+        names = {"database": printable(database), "session": str(session.id)}
+        if not may_read("sessions", ""):
+            names = dict.fromkeys(names, HIDDEN)
+        yield HealthProblem("relays-fail", count=failing.relays, **names)
 
 
 def _callback_problems(failures: Failures, may_read: MayRead) -> Iterator[HealthProblem]:

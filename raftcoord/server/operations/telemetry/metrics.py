@@ -140,6 +140,11 @@ def _node(context: MetricSources, backlog: Backlog) -> Iterator[Metric]:
     yield from _callbacks(context, backlog.failures)
     yield from _sagas(backlog.runs)
     yield from _handoffs(backlog.handoffs)
+    yield _gauge(
+        "relays_failing",
+        "Relays of `raftcoord worker` that cannot connect to their database, or keep failing",
+        backlog.relays.relays,
+    )
     yield from _maintenance(context)
     yield from _logs(context)
     yield _processor(context)
