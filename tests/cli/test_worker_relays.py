@@ -12,6 +12,7 @@ from raftcoord.cli.worker import relays
 from raftcoord.cli.worker.stopping import Stop
 from raftcoord.client import Saga
 from raftcoord.contrib import sql
+from raftcoord.errors import Forbidden, LimitReached
 from raftcoord.testing.plugin import raftcoord_client, raftcoord_cluster
 from tests.cli.workers import workers_in
 from tests.cluster.harness import wait_for
@@ -32,7 +33,9 @@ def hanging():
 def down():
     raise OSError("cannot reach postgresql://app:SECRET@db/shop, nor host=db password=SECRET")
 
-async def asynchronous(): ...
+class AsynchronousPool:
+    acquire = wait_closed = None
+
 async def coroutine(message, db): ...
 
 def saga(name, source, hook=lambda message, db: None):
@@ -42,7 +45,8 @@ def saga(name, source, hook=lambda message, db: None):
     return saga
 
 order, refund = saga("order", shop), saga("refund", shop)
-hangs, fails, awaits = saga("a", hanging), saga("b", down), saga("c", asynchronous, coroutine)
+hangs, fails = saga("a", hanging), saga("b", down)
+awaits = saga("c", AsynchronousPool(), coroutine)
 """
 SHOP = "sqlite:///shop.db"
 ORDER = Saga("order")
@@ -130,8 +134,9 @@ def test_broken_databases_delay_neither_the_others_nor_the_stop(
     ("arguments", "named"),
     [
         ((), ["--database"]),
-        (("app:awaits",), ["asynchronous()", "--database DSN", "--no-relay"]),
+        (("app:awaits",), ["AsynchronousPool", "--database DSN", "--no-relay"]),
         (("--database", "sqlite://"), ["--database names no file"]),
+        (("--database", "postgres://app:SECRET@/shop?sslmod=on"), ["can never connect", "sslmod"]),
         (("--database", "host=db", "password=SECRET"), ["in quotes"]),
     ],
 )
@@ -182,6 +187,45 @@ def test_a_connection_without_recovery_ends_its_relay(raftcoord_client, caplog, 
     relay.run(raftcoord_client, "", threading.Event())
     errors = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
     assert ["--database DSN" in text for text in errors] == ([] if is_optional else [True])
+    assert relay.is_failing != is_optional
+
+
+@pytest.mark.parametrize("is_quiet", [False, True])
+def test_a_relay_is_failing_until_it_has_connected(
+    raftcoord_client, place, tmp_path, monkeypatch, is_quiet
+):
+    for name in "RECONNECT", "FOLLOW_EVERY", "FAILING_AFTER":
+        monkeypatch.setattr(relays, name, 0)
+    relay = relays.Relay("shop", SQLite(f"/{tmp_path}/shop.db"), is_quiet=is_quiet)
+    stop = threading.Event()
+    thread = threading.Thread(target=relay.run, args=(raftcoord_client, "", stop))
+    thread.start()
+    try:
+        wait_for(lambda: relay.is_failing, "the failure")
+        place("1")
+        wait_for(lambda: not relay.is_failing, "its end")
+    finally:
+        stop.set()
+        thread.join()
+
+
+@pytest.mark.parametrize(("error", "is_failing"), [(LimitReached, False), (Forbidden, True)])
+def test_a_full_cluster_neither_ends_a_relay_nor_counts_as_its_failure(
+    raftcoord_client, place, tmp_path, monkeypatch, error, is_failing
+):
+    def follow(*_, **__):
+        attempts.append(None)
+        if len(attempts) == 3:
+            stop.set()
+        raise error("no")
+
+    place("1")
+    stop, attempts = threading.Event(), []
+    for name, value in {"RECONNECT": 0, "FAILING_AFTER": 0, "follow": follow}.items():
+        monkeypatch.setattr(relays, name, value)
+    relay = relays.Relay("shop", SQLite(f"/{tmp_path}/shop.db"))
+    relay.run(raftcoord_client, "", stop)
+    assert (len(attempts), relay.is_failing) == (3, is_failing)
 
 
 def test_a_hanging_database_is_logged_and_gets_only_part_of_the_stop_timeout(
@@ -193,7 +237,9 @@ def test_a_hanging_database_is_logged_and_gets_only_part_of_the_stop_timeout(
     monkeypatch.setattr("raftcoord.cli.worker.stopping.hold_signals_during_forks", print)
     stop, responds = Stop(0.1), threading.Event()
     hanging = [relays.Relay("shop", Scripted(responds.wait))]
-    with relays.relaying(hanging, stop, prefix="", nodes=raftcoord_cluster.address, ca=None):
+    with relays.relaying(
+        hanging, relays.StepsLoop(), stop, prefix="", nodes=raftcoord_cluster.address, ca=None
+    ):
         wait_for(lambda: "whether the database hangs" in caplog.text, "the warning")
         stop.request()
     responds.set()

@@ -142,8 +142,28 @@ def test_a_raw_user_name_may_have_a_domain() -> None:
     assert mysql_arguments("mysql://me@corp:12@db/shop")["user"] == "me@corp"
 
 
-def test_the_ssl_option_of_asyncpg_is_translated() -> None:
-    assert libpq_settings("postgresql+asyncpg://db/shop?ssl=require")["sslmode"] == "require"
+@pytest.mark.parametrize(
+    ("dsn", "expected"),
+    [
+        ("postgresql+asyncpg://db/shop?ssl=require", "sslmode=require"),
+        ("postgresql+asyncpg://db/shop?ssl=False", "sslmode=disable"),
+        ("postgis://db/shop?SSLMode=Verify-Full", "sslmode=verify-full"),
+        ("postgresql+asyncpg://db/shop?prepared_statement_cache_size=0", ""),
+        ("postgres://db/shop?pgbouncer=true&sslmode=require&schema=public", "sslmode=require"),
+        ("postgresql://db/shop?options=-c+search_path%3Da%2Cb", "options='-c search_path=a,b'"),
+        ("postgresql://db/shop?options=-c timezone=UTC+3", "options='-c timezone=UTC+3'"),
+        (
+            "postgresql+psycopg://db/shop?sslcert=my+file&password=a+b",
+            "sslcert='my file' password=a+b",
+        ),
+        ("postgresql://db/my shop", "dbname='my shop'"),
+        ("postgresql+psycopg:///shop?host=a%3A1&host=b%3A2", "host=a,b port=1,2"),
+        ("postgresql+psycopg:///shop?host=a&host=b", "host=a,b"),
+        ("postgresql+psycopg:///shop?host=/cloudsql/a:b:1", "host=/cloudsql/a:b:1"),
+    ],
+)
+def test_the_options_of_other_drivers_are_translated(dsn: str, expected: str) -> None:
+    assert libpq_settings(dsn) == conninfo_to_dict(f"host=db dbname=shop {expected}")
 
 
 @pytest.mark.usefixtures("failing_drivers")
@@ -218,6 +238,10 @@ def test_no_error_shows_a_password_of_malformed_settings(words: list[str]) -> No
         ("mysql://db/shop?ssl_verify_cert=ture", 64, "invalid ssl_verify_cert"),
         ("mysql://app:pw@db/shop", 69, "(error 2003)"),
         ("postgresql://app:pw@db/shop?sslmod=require", 69, '"sslmod"'),
+        ("postgresql://db/shop?sslmode=on", 69, "invalid sslmode"),
+        ("host=db port=postgres", 69, "invalid port"),
+        ("host=a,b port=1,2,3", 69, "one for each host"),
+        ("host=db connect_timeout=5s", 69, "invalid connect_timeout"),
         ("hots=db password=pw", 69, '"hots"'),
         ("shop", 69, "missing = after a word"),
         ("sqlite://", 64, "names no file"),

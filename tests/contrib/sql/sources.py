@@ -137,7 +137,14 @@ async def manager(database, variant, exits):
 
 async def begin(database, variant, exits):
     """Return SQLAlchemy's context manager that commits at its end."""
-    return Source((await sessions(database, variant, exits)).value.begin)
+    maker = await sessions(database, variant, exits)
+    return Source(maker.value.begin, None if is_async(variant) else maker.occupy)
+
+
+async def lender(database, variant, exits):
+    """Return a function that lends the only connection of an asynchronous pool."""
+    made = (await pool(database, variant, exits)).value
+    return Source(lambda: made.acquire() if variant == "asyncpg" else made.connection())
 
 
 def cases(make, *variants, kinds=KINDS, relays=True):
@@ -156,7 +163,7 @@ each_source = pytest.mark.parametrize(
         *cases(django_pool, "", kinds=POSTGRES),
         *(each for make in (engine, sessions, scoped) for each in cases(make, "", "async")),
         *cases(engine, "psycopg_async", kinds=POSTGRES),
-        *cases(engine, "psycopg2", kinds=POSTGRES, relays=False),
+        *cases(engine, "psycopg2", kinds=POSTGRES),
         *cases(engine, "mysqldb", "mysqlconnector", "aiomysql", kinds=["mariadb"]),
         *cases(former_async_sessions, "async", kinds=POSTGRES),
         *cases(pool, "", "psycopg_async", kinds=POSTGRES),
@@ -165,18 +172,23 @@ each_source = pytest.mark.parametrize(
         *cases(pool, "asyncmy", "aiomysql", kinds=MYSQL, relays=False),
         *(each for make in (connect, manager) for each in cases(make, "")),
         *cases(begin, "", kinds=POSTGRES),
-        *(
-            each
-            for make in (connect, coroutine, manager)
-            for each in cases(make, "async", relays=False)
-        ),
-        *cases(coroutine, "psycopg_async", kinds=POSTGRES, relays=False),
-        *cases(coroutine, "aiomysql", kinds=["mariadb"], relays=False),
-        *cases(engine_coroutine, "async", kinds=POSTGRES, relays=False),
-        *cases(begin, "async", kinds=POSTGRES, relays=False),
+        *(each for make in (connect, coroutine, manager) for each in cases(make, "async")),
+        *cases(coroutine, "psycopg_async", kinds=POSTGRES),
+        *cases(coroutine, "aiomysql", kinds=["mariadb"]),
+        *cases(engine_coroutine, "async", kinds=POSTGRES),
+        *cases(begin, "async", kinds=POSTGRES),
+        *cases(lender, "asyncpg", "psycopg_async", kinds=POSTGRES),
     ],
     indirect=["database"],
 )
+
+
+def count_sessions(source):
+    """Return the number of sessions that a scoped session keeps, for this thread or any task."""
+    registry = getattr(source, "registry", None)
+    if registry is None:
+        return 0
+    return len(registry.registry) if isinstance(registry.registry, dict) else int(registry.has())
 
 
 def count_connections(database):

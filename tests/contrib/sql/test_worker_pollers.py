@@ -15,9 +15,23 @@ from tests.contrib.sql.databases import on
 
 pytestmark = pytest.mark.slow
 HEAD = """
-import os, sqlite3
-import asyncpg, psycopg, psycopg2, sqlalchemy
-from psycopg_pool import ConnectionPool
+import atexit, os, sqlite3
+
+@atexit.register
+def report():
+    for pool in noted:
+        print('closed:', pool.closed)
+        if not pool.closed:
+            pool.close()
+
+def noting(pool):
+    noted.append(pool)
+    return pool
+
+noted = []
+
+import asyncpg, psycopg, psycopg2, sqlalchemy.orm
+from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from raftcoord import Poller, Saga
 from raftcoord.contrib import sql
 
@@ -50,6 +64,15 @@ async def tenants(db):
 @pollers.poll
 async def poll(tenant, db):
     await db.execute("{ADVANCE}$1", tenant.key)
+"""
+ASYNC_PSYCOPG = f"""
+@pollers.keys
+async def tenants(db):
+    return [1, 2, 3]
+
+@pollers.poll
+async def poll(tenant, db):
+    await db.execute("{ADVANCE}%s", [tenant.key])
 """
 STARTING = """
 @pollers.poll
@@ -111,8 +134,34 @@ def test_a_poller_without_an_outbox_has_a_clean_log(database, start, source, fun
 
 
 @on("postgres")
-def test_the_level_info_shows_that_a_database_is_not_relayed(database, start):
-    start("lambda: psycopg2.connect(DSN)", PLAIN, "--log-level", "info").expect("--database DSN")
+@pytest.mark.parametrize(
+    ("source", "logged"),
+    [
+        ("sqlalchemy.orm.sessionmaker()", "cannot be relayed"),
+        ("lambda: psycopg.connect(DSN, dbname='absent')", "cannot connect"),
+    ],
+)
+def test_a_database_that_is_not_relayed_gets_a_warning(database, start, source, logged):
+    worker = start(source, PLAIN)
+    worker.expect(logged)
+    assert any("WARNING raftcoord.relay" in line for line in worker.log().splitlines())
+
+
+@on("postgres")
+@pytest.mark.parametrize(
+    ("source", "functions", "is_closed"),
+    [
+        ("noting(ConnectionPool(DSN, open=False))", PLAIN, True),
+        ("noting(ConnectionPool(DSN, open=True))", PLAIN, False),
+        ("noting(AsyncConnectionPool(DSN, open=False))", ASYNC_PSYCOPG, True),
+    ],
+    ids=["unopened", "open", "asynchronous"],
+)
+def test_the_worker_closes_only_the_pools_that_it_has_opened(
+    database, start, source, functions, is_closed
+):
+    log = log_after_some_rounds(start(source, functions), database)
+    assert log == [*CLEAN_LOG, f"closed: {is_closed}"]
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from tests.cluster.harness import wait_for
 from tests.contrib.sql.databases import is_async
 from tests.contrib.sql.pools import serve
 from tests.contrib.sql.programs import Program, count_rows, effects, finish
-from tests.contrib.sql.sources import count_connections, each_source
+from tests.contrib.sql.sources import count_connections, count_sessions, each_source
 
 
 @each_source
@@ -40,6 +40,7 @@ def test_source_serves_listings_and_rounds(database, make, variant, relays, raft
             poller.poll(poll if is_async(variant) else lambda this, db: complete(poll(this, db)))
             for _ in range(2):
                 await finish(poller.work(client, once=True, concurrency=1))
+            assert count_sessions(source.value) == 0
 
     connections = []
     database.do("create table effects (action varchar(100))")

@@ -2,7 +2,6 @@
 
 import asyncio
 import socket
-import sys
 import threading
 from contextlib import AsyncExitStack, closing
 from functools import partial
@@ -24,6 +23,7 @@ from tests.contrib.sql.programs import Program, effects, finish
 from tests.contrib.sql.sources import (
     connect,
     count_connections,
+    count_sessions,
     django,
     each_source,
     sessions,
@@ -61,13 +61,13 @@ def order_saga(db, variant, connections):
 def test_source_serves_each_function_and_the_relay(
     database, make, variant, relays, raftcoord_cluster, raftcoord_client
 ):
-    def relay(db, saga):
+    def relay(db, saga, loop=None):
         with closing(database.connect()) as application:
             key = sql.saga(application, saga, meta={}, key="3")
             application.commit()
         assert saga.get(raftcoord_client, key) is None
         db.check_relay()
-        with db.connect_relay() as connection:
+        with db.connect_relay(loop) as connection:
             connections.append(connection)
             assert [each.outcome for each in sql.recover(raftcoord_client, connection)] == ["sent"]
         assert saga.get(raftcoord_client, key).decision is None
@@ -81,6 +81,7 @@ def test_source_serves_each_function_and_the_relay(
             await finish(saga.start(client, {"refuses": "bill", "fails": "cancel"}, key="2"))
             for _ in range(2):
                 await finish(saga.work(client, once=True, concurrency=1))
+            assert count_sessions(source.value) == 0
             if not relays:
                 for call in db.check_relay, db.connect_relay:
                     with pytest.raises(Misused, match="cannot be relayed"):
@@ -90,7 +91,10 @@ def test_source_serves_each_function_and_the_relay(
                 await exits.enter_async_context(source.occupy())
             elif source.occupy is not None:
                 exits.enter_context(source.occupy())
-            relay(db, saga)
+            if is_async(variant):
+                await asyncio.to_thread(relay, db, saga, asyncio.get_running_loop())
+            else:
+                relay(db, saga)
 
     connections = []
     serve(raftcoord_cluster, variant, main)
@@ -137,17 +141,14 @@ def test_function_may_omit_djangos_connection(database, raftcoord_client):
 
 
 @on("postgres")
-def test_relay_names_what_django_lacks(database, monkeypatch):
+def test_relay_names_what_django_lacks(database):
     wrapper = database.connect("django")
     with pytest.raises(Misused, match=f"'missing'.*{wrapper.alias}"):
         sql.Database("missing").check_relay()
-    monkeypatch.setattr(wrapper, "Database", import_module("psycopg2"))
-    with pytest.raises(Misused, match="psycopg2"):
-        sql.Database(wrapper.alias).check_relay()
 
 
 @on("sqlite")
-def test_relay_names_what_sqlalchemy_lacks(database, monkeypatch):
+def test_relay_names_what_sqlalchemy_lacks(database):
     unbound = sessionmaker()
     db = sql.Database(unbound)
     with pytest.raises(Misused, match="not bound"):
@@ -156,11 +157,9 @@ def test_relay_names_what_sqlalchemy_lacks(database, monkeypatch):
     db.check_relay()
     with pytest.raises(Misused, match="no database"):
         sql.Database(create_async_engine("sqlite+aiosqlite://")).check_relay()
-    postgres = sql.Database(create_async_engine("postgresql+asyncpg://shop:hunter2@db/shop"))
-    monkeypatch.setitem(sys.modules, "psycopg", None)
-    with pytest.raises(Misused, match="package psycopg") as raised:
-        postgres.check_relay()
-    assert "hunter2" not in f"{raised.value} {postgres} {postgres!r}"
+    for password in "hunter2", "a@b/hunter2":
+        postgres = sql.Database(create_async_engine(f"postgresql+asyncpg://a:{password}@db/shop"))
+        assert "hunter2" not in f"{postgres} {postgres!r}"
 
 
 @on("sqlite")
@@ -259,3 +258,16 @@ def test_relay_notices_a_dead_host(database):
         with db.connect_relay() as connection:
             assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
             assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 30_000
+
+
+@on("postgres")
+def test_blocking_connection_for_a_coroutine_is_closed(database, raftcoord_cluster):
+    async def step(message, db): ...
+
+    async def main(client):
+        await saga.run(client, wait=0)
+
+    saga, opened = Saga("order"), database.connect()
+    saga.step(step, db=sql.Database(lambda: opened)).undo(partial(step))
+    serve(raftcoord_cluster, "async", main)
+    assert opened.closed
