@@ -147,6 +147,14 @@ groups:
           summary: "A step, an undo or a callback has kept failing for 5 minutes."
           what_to_do: "`raftcoord tx ls` shows the participant and its error. Repair it; `raftcoord tx retry` skips the backoff."
 
+      - alert: RaftcoordRelayFailing
+        expr: max by (job) (raftcoord_relays_failing and raftcoord_ready == 1) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "A worker has been unable to relay a database for 5 minutes, so its outbox and prepared parts may wait."
+          what_to_do: "`raftcoord workers` names the worker and the database, and that worker's log has the cause."
+
       - alert: RaftcoordSagaStepOverdue
         expr: max by (job) (raftcoord_saga_steps_overdue and raftcoord_ready == 1) > 0
         for: 1m

@@ -73,8 +73,12 @@ class WorkerPass:
         sagas = [each for each in declared if isinstance(each, Saga)]
         pollers = [each for each in declared if isinstance(each, Poller)]
         databases = [each for each in declared if isinstance(each, StepDatabase)]
+        optional: list[Any] = [db for each in pollers for db in poller.databases_of(each)]
         if relay:
-            databases += _relayable(sagas, has_others=bool(databases))
+            has_others = bool(databases)
+            for db in _relayable(sagas, has_others=has_others):
+                # Only a connection shows whether an asynchronous function needs its stand-in.
+                (optional if has_others and db._is_async() else databases).append(db)
         jobs = []
         if self._last_earlier:
             jobs += [_Job(partial(self._forget_earlier_runs, saga)) for saga in sagas]
@@ -82,8 +86,7 @@ class WorkerPass:
             jobs.append(_Job(partial(poller.poll_unfenced, each), poller.needs_async_client(each)))
         jobs += [self._relay(db, db._recover) for db in dict.fromkeys(databases)]
         if relay:
-            found: list[Any] = [db for each in pollers for db in poller.databases_of(each)]
-            others = dict.fromkeys(db for db in found if db not in databases)
+            others = dict.fromkeys(db for db in optional if db not in databases)
             jobs += [self._relay(db, partial(_recover_if_possible, db)) for db in others]
         for saga in sagas:
             attempt_runs = partial(saga.work, concurrency=CONCURRENCY, once=True)
@@ -162,7 +165,7 @@ def _relayable(sagas: list[Saga], *, has_others: bool) -> list[StepDatabase]:
 def _recover_if_possible(
     db: StepDatabase, client: Client, loop: asyncio.AbstractEventLoop | None = None
 ) -> None:
-    """Relay a poller's database, unless it is unsuitable. Most pollers use no outbox."""
+    """Relay a database unless it is unsuitable: it has a stand-in, or may have no outbox."""
     try:
         db.check_relay()
         db._recover(client, loop)

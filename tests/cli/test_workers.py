@@ -69,7 +69,7 @@ def test_announcement_returns_after_its_session_has_ended_and_omits_what_does_no
 ) -> None:
     monkeypatch.setattr(announcement, "RENEWAL_INTERVAL", 0.01)
     sagas = [Saga(f"{number:0200}") for number in range(30)]
-    with announcement.announced(client, None, sagas, concurrency=1):
+    with announcement.announced(client, None, sagas, concurrency=1, failing_relays=list):
         wait_for(lambda: cli.json("workers"), "the announcement")
         cli.here.end_sessions()
         wait_for(lambda: cli.json("workers"), "a new announcement")

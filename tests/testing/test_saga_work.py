@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import aiosqlite
 import pytest
 from sqlalchemy import StaticPool, create_engine, text
 from sqlalchemy.ext.asyncio import create_async_engine
@@ -205,17 +206,34 @@ def test_without_relay_only_the_given_databases_are_relayed(
     assert decisions(raftcoord_client, saga, "a") == ["commit"]
 
 
-def test_a_source_that_cannot_be_relayed_needs_a_stand_in(
+def test_an_asynchronous_function_is_relayed(
     raftcoord_work: Work, raftcoord_client: Client, connect: Connect, tmp_path: Path
 ) -> None:
     engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/shop.db")
-
-    def open_shop() -> Any:
-        return engine.connect()
-
-    saga = async_checkout_on(open_shop)
+    saga = async_checkout_on(lambda: engine.connect())
     place(connect, saga, "a")
-    with pytest.raises(Misused, match=r"open_shop.*sql\.Database.*relay=False"):
+    raftcoord_work(saga)
+    assert decisions(raftcoord_client, saga, "a") == ["commit"]
+    asyncio.run(engine.dispose())
+
+
+@pytest.mark.parametrize("is_known_at_once", [True, False])
+def test_a_source_that_cannot_be_relayed_needs_a_stand_in(
+    raftcoord_work: Work,
+    raftcoord_client: Client,
+    connect: Connect,
+    tmp_path: Path,
+    is_known_at_once: bool,
+) -> None:
+    async def open_shop() -> Any:
+        return await aiosqlite.connect(tmp_path / "shop.db")
+
+    # The URL of this engine names a database in memory.
+    engine = create_async_engine("sqlite+aiosqlite://", async_creator=open_shop)
+    saga = async_checkout_on(engine if is_known_at_once else lambda: engine.connect())
+    place(connect, saga, "a")
+    remedy = r".*sql\.Database.*relay=False" if is_known_at_once else ""
+    with pytest.raises(Misused, match=f"cannot be relayed{remedy}"):
         raftcoord_work(saga)
     raftcoord_work(saga, sql.Database(connect))
     assert decisions(raftcoord_client, saga, "a") == ["commit"]

@@ -104,10 +104,10 @@ def recover(
 
     Args:
         client: client of the cluster that decides.
-        connection: as for `transaction`, or to SQLite. In PostgreSQL, its role must have prepared
-            the parts or be a superuser. Connect directly, or through a PgBouncer database that only
-            the relay uses: in any mode, sessions that wait for a prepared part can fill a shared
-            pool.
+        connection: as for `transaction`, or of psycopg2 or SQLite. In PostgreSQL, its role must
+            have prepared the parts or be a superuser. Connect directly, or through a PgBouncer
+            database that only the relay uses: in any mode, sessions that wait for a prepared part
+            can fill a shared pool.
         wait: total seconds that the call may wait for messages and sagas to finish, so that it
             can pass on the next ones with the same `order`. A later call passes on the rest.
         prefix: prefix of the client's rule for transactions, if it has one. The relay then lists

@@ -286,6 +286,7 @@ def test_mistakes_are_rejected_before_the_saga_begins(client: Client) -> None:
 
     mistakes: dict[str, Callable[[], object]] = {
         "without": lambda: Saga("a/b"),
+        "has 239 bytes": lambda: Saga("é" * 116),
         "already has a step": lambda: Order("xx"),
         "no steps": lambda: Order("").work(client),
         "concurrency": lambda: Order().work(client, concurrency=0),
@@ -296,3 +297,13 @@ def test_mistakes_are_rejected_before_the_saga_begins(client: Client) -> None:
         with pytest.raises(Malformed, match=text):
             mistake()
     assert Order().run(client).id == 1
+
+
+def test_longest_name_runs_only_with_a_short_key(client: Client) -> None:
+    order = Saga("x" * 231)
+    order.step(print)
+    with pytest.raises(Malformed, match="shorten the saga's name"):
+        order.start(client)
+    run = order.start(client, key="k" * 18)
+    order.work(client, once=True)
+    assert run.wait(0) == "commit"
