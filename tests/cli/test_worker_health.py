@@ -96,4 +96,3 @@ def test_worker_at_a_full_cluster_goes_on_when_there_is_room(
         wait_for(lambda: any(each["version"] for each in cli.json("workers")), "the announcement")
         worker.stop()
         assert worker.process.wait(60) == 0
-        print(worker.log())

@@ -210,7 +210,7 @@ def test_an_asynchronous_function_is_relayed(
     raftcoord_work: Work, raftcoord_client: Client, connect: Connect, tmp_path: Path
 ) -> None:
     engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/shop.db")
-    saga = async_checkout_on(lambda: engine.connect())
+    saga = async_checkout_on(engine.connect)
     place(connect, saga, "a")
     raftcoord_work(saga)
     assert decisions(raftcoord_client, saga, "a") == ["commit"]
@@ -230,7 +230,7 @@ def test_a_source_that_cannot_be_relayed_needs_a_stand_in(
 
     # The URL of this engine names a database in memory.
     engine = create_async_engine("sqlite+aiosqlite://", async_creator=open_shop)
-    saga = async_checkout_on(engine if is_known_at_once else lambda: engine.connect())
+    saga = async_checkout_on(engine if is_known_at_once else engine.connect)
     place(connect, saga, "a")
     remedy = r".*sql\.Database.*relay=False" if is_known_at_once else ""
     with pytest.raises(Misused, match=f"cannot be relayed{remedy}"):
