@@ -1,4 +1,4 @@
-"""The begin and the next functions of a run, for a process that meets a node of 0.8.0.
+"""What a worker or a relay does when it meets a node of 0.8.0.
 
 Such a node sends no `calls`. Nodes are upgraded before workers, but they can also be rolled back,
 and a worker that stopped then would let its runs time out. The node's `step` and `next_in` are
@@ -22,6 +22,11 @@ from raftcoord.shared.saga_hooks import is_hook_of
 _log = logging.getLogger("raftcoord.sagas")
 
 
+def is_unknown(error: Malformed, *names: str) -> bool:
+    """Return whether a node has rejected a request for one of these fields or parameters."""
+    return error.fields.get("field") in names
+
+
 async def post_with(
     new_fields: dict[str, Any], post: Post, connection: ClusterConnection, body: dict[str, Any]
 ) -> Response:
@@ -29,7 +34,7 @@ async def post_with(
     try:
         return await post(connection, body | new_fields)
     except Malformed as error:
-        if error.fields.get("field") not in new_fields:
+        if not is_unknown(error, *new_fields):
             raise
     return await post(connection, body)
 
