@@ -62,6 +62,8 @@ async def every_state_problem() -> list[str]:
             await owe_handoff(server, f"r{number}")
         begin = {"participants": ["db"], "timeout": 9, "votes": {"db": "commit"}, "decide": "auto"}
         await server.post("/v1/transactions", begin)
+        announced = {"worker": {"failing_relays": ["--database 1"]}}
+        await server.post("/v1/sessions", {"ttl": 60, "meta": announced})
         clock.now += 3_600
         degraded = replace(status(), peers={"n2": member(), "n3": DOWN})
         configure(server, health=HealthConfig(max_backup_age=1), status=lambda: degraded)
