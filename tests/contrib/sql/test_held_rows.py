@@ -11,7 +11,7 @@ from raftcoord.contrib import sql
 from raftcoord.contrib.sql import held_rows, recovery, run_groups
 from raftcoord.errors import Forbidden
 from tests.contrib.sql.backlogs import backlog, limit_windows
-from tests.contrib.sql.databases import on
+from tests.contrib.sql.databases import on, through
 
 __all__ = ["backlog"]
 WINDOW = 3
@@ -177,3 +177,14 @@ def test_check_of_the_backlog_names_the_full_window(backlog):
     assert "2 rows are held back" in late.stderr
     assert "the window of steps/order/ was full" in late.stderr
     assert "s behind" not in late.stderr
+
+
+@through("postgres psycopg2", "postgres asyncpg", "postgres psycopg_async", "sqlite aiosqlite")
+def test_rows_are_held_back_through_each_driver(backlog, database, variant):
+    backlog.add_runs(range(WINDOW + 1))
+    backlog.add_runs([10, 11], order="a")
+    with sql.Database(database.engine(variant)).connect_relay() as connection:
+        assert len(sql.recover(backlog.client, connection, wait=0)) == WINDOW
+        assert sql.backlog(connection)[:3] == (2, 1, 0)
+        backlog.work()
+        assert len(sql.recover(backlog.client, connection, wait=0)) == 2
