@@ -17,6 +17,7 @@ from raftcoord.machine.transactions.failures import Failure
 from raftcoord.server.config.sections import HealthConfig
 from raftcoord.server.gateway.gateway import Gateway
 from raftcoord.server.operations.health import sagas
+from raftcoord.server.operations.health.relays import FailingRelays
 from raftcoord.server.operations.health.sagas import RunSurveyor, StalledRuns
 
 SCAN_BATCH: Final = 5_000
@@ -86,6 +87,7 @@ class Backlog(NamedTuple):
     handoffs: Handoffs
     failures: Failures
     pollers: list[IdlePoller]
+    relays: FailingRelays
     runs: StalledRuns
 
 
@@ -94,7 +96,7 @@ class Surveyor:
 
     def __init__(self) -> None:
         self._running = asyncio.Lock()
-        self._last: tuple[Handoffs, Failures, list[IdlePoller]] | None = None
+        self._last: tuple[Handoffs, Failures, list[IdlePoller], FailingRelays] | None = None
         self._valid_until = 0.0
         self._runs = RunSurveyor()
         self._failures = Failures(0, 0, None, [])
@@ -103,7 +105,7 @@ class Surveyor:
     async def survey(
         self, gateway: Gateway, health: HealthConfig, *, must_be_complete: bool = False
     ) -> Backlog:
-        """Scan the rings, their members, the callbacks and the runs of sagas.
+        """Scan the rings, their members, the callbacks, the sessions and the runs of sagas.
 
         Args:
             must_be_complete: wait for a long scan of the runs. The result before it can be of any
@@ -116,8 +118,9 @@ class Surveyor:
             if self._last is None or now() >= self._valid_until:
                 handoffs = await _handoffs(gateway, health.max_handoff_age)
                 rows = len(machine.rings.handoff.incarnations) + await self._scan_failures(machine)
-                rows += len(machine.rings.table)
-                self._last = handoffs, self._failures, await _idle_pollers(gateway)
+                rows += len(machine.rings.table) + len(machine.sessions.table)
+                pollers = await _idle_pollers(gateway)
+                self._last = handoffs, self._failures, pollers, await _relays(machine)
                 self._valid_until = now() + rows // ROWS_PER_SECOND
             return Backlog(*self._last, runs)
 
@@ -191,6 +194,13 @@ async def _failures(tables: _FailureRows) -> Failures:
                     if first is None or number < first[0]:
                         first = number, participant, row
     return Failures(failing, len(numbers), first, sorted(ids))
+
+
+async def _relays(machine: Machine) -> FailingRelays:
+    found = FailingRelays()
+    async for rows in _slices(machine.sessions.table.rows, "meta"):
+        found = found.plus(session for _, session in rows if session.expires > machine.clock)
+    return found
 
 
 async def _slices(rows: Mapping[_K, _V], having: str) -> AsyncIterator[Iterator[tuple[_K, _V]]]:
