@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from raftcoord.client import Client
-from raftcoord.client.extensions import each_page
+from raftcoord.client.extensions import each_page, request
 from raftcoord.hashring.partitions import partition_of
 from raftcoord.testing import MemoryCluster
 from tests.cli.fixtures import credential_of
@@ -295,3 +295,12 @@ def test_search_finds_named_partitions_and_the_keys_of_a_plain_ring(
     expect(cells).to_have_text(["Key", "eu/1", "eu/1", "m", "Partition", "eu/1", "eu/1", "m"])
     page.goto(f"http://{cluster.address}/#/rings/plain?find=a%26b")
     expect(cells).to_have_text(["Key", "a&b", "m"])
+
+
+def test_worker_shows_the_database_that_it_cannot_relay(
+    window: Open, cluster: MemoryCluster, client: Client
+) -> None:
+    meta = {"worker": {"failing_relays": [HOSTILE]}}
+    request(client, "POST", "/v1/sessions", {"ttl": 60, "meta": meta})
+    page = visit(window(), cluster, "workers")
+    expect(column(page, 4)).to_contain_text("cannot relay <")

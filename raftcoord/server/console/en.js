@@ -502,6 +502,7 @@ export default {
   "worker-version": "Version",
   "sagas-and-pollers": "Sagas and pollers",
   "executing": "Executing",
+  "relay-fails": "cannot relay {name}",
   "worker-idle": "idle",
   "worker-polling": "polling",
   "worker-silent": "silent for {time}",

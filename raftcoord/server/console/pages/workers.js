@@ -68,7 +68,7 @@ function stateBadge({ silent, partial, last_seen, run_count, runs, pollers }, re
   return hasKeys ? badge(t("worker-polling")) : badge(t("worker-idle"), "idle");
 }
 
-function duties({ sagas, pollers, omitted }) {
+function duties({ sagas, pollers, omitted, failing_relays }) {
   const saga = (prefix) => {
     const query = new URLSearchParams({ prefix, state: "all" });
     return h("a", { class: "name", href: href("transactions", "", String(query)) }, prefix);
@@ -79,7 +79,9 @@ function duties({ sagas, pollers, omitted }) {
     "keys" in one && brief({ ...one, listings: one.listing_fails }),
   ];
   const more = omitted > 0 && quiet(t("and-more", { n: omitted }));
-  const all = [...sagas.map(saga), ...pollers.map(poller), more].filter(Boolean);
+  const relay = (name) => badge(t("relay-fails", { name }), "ill");
+  const relays = failing_relays.map(relay);
+  const all = [...relays, ...sagas.map(saga), ...pollers.map(poller), more].filter(Boolean);
   return all.length > 0 && items(all);
 }
 
