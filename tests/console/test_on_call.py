@@ -7,8 +7,9 @@ from uuid import UUID
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
+from raftcoord.cli.worker.announcement import announced
 from raftcoord.client import Client
-from raftcoord.client.extensions import each_page, request
+from raftcoord.client.extensions import each_page
 from raftcoord.hashring.partitions import partition_of
 from raftcoord.testing import MemoryCluster
 from tests.cli.fixtures import credential_of
@@ -300,7 +301,6 @@ def test_search_finds_named_partitions_and_the_keys_of_a_plain_ring(
 def test_worker_shows_the_database_that_it_cannot_relay(
     window: Open, cluster: MemoryCluster, client: Client
 ) -> None:
-    meta = {"worker": {"failing_relays": [HOSTILE]}}
-    request(client, "POST", "/v1/sessions", {"ttl": 60, "meta": meta})
-    page = visit(window(), cluster, "workers")
-    expect(column(page, 4)).to_contain_text("cannot relay <")
+    with announced(client, None, [], concurrency=1, failing_relays=lambda: [HOSTILE]):
+        page = visit(window(), cluster, "workers")
+        expect(column(page, 4)).to_have_text(f"cannot relay {SHOWN}")

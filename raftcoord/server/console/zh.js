@@ -568,7 +568,7 @@ export default {
   "worker-version": "版本",
   "sagas-and-pollers": "Saga 与轮询器",
   "executing": "正在执行",
-  "relay-fails": "无法转发 {name}",
+  "relay-fails": "无法中继 {name}",
   "worker-idle": "空闲",
   "worker-polling": "轮询中",
   "worker-silent": "已失联 {time}",
