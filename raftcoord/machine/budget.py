@@ -192,6 +192,10 @@ class Budget(Resource):
         free = self.free(name)
         return free is not None and self._store.account(name).by_owner.get(owner, 0) >= SHARE * free
 
+    def is_exceeded(self) -> bool:
+        """Return whether the state is larger than the budget."""
+        return 0 < self._store.counters.get(_BUDGET, 0) < self._store.bytes
+
     def is_overdrawn(self) -> bool:
         """Return whether essential commands have taken the state far beyond the budget."""
         budget = self.limit(MEMORY)
@@ -256,8 +260,7 @@ class Budget(Resource):
         for name, owner in grown.items():
             account = self._store.accounts[name]
             held = account.bytes if owner is None else account.by_owner.get(owner, 0)
-            # A flood of locks must not take any number of idempotency keys beyond the budget.
-            guaranteed = reserved and (name in RESERVED_FOR or held <= self._reserve())
+            guaranteed = self._is_guaranteed(name, held, reserved)
             tightest = self._tightest(account, reserved, guaranteed=guaranteed)
             if tightest is None:
                 continue
@@ -295,15 +298,23 @@ class Budget(Resource):
         if (free := self._free_in(account)) is not None:
             yield name, held, free
         # A lock takes its idempotency key into the reserve, but a flood of keys must not fill that.
+        guaranteed = self._is_guaranteed(name, held, reserved) and store.level >= OUTAGES
         reserved = name in RESERVED_FOR or (reserved and held * SHARE <= self._reserve())
         if (free := self._free_in_budget(reserved)) is None:
             return
         held = store.bytes_of(identity)
-        if reserved and held > SHARE * free and store.level >= OUTAGES:
+        if guaranteed and held > SHARE * free:
             # The workers of an identity whose runs fill the budget need sessions to finish them.
             held = sum(store.accounts[it].by_identity.get(identity, 0) for it in RESERVED_FOR)
             free = self._free_in_reserve()
         yield MEMORY, held, free
+
+    def _is_guaranteed(self, name: str, held: int, reserved: bool) -> bool:
+        """Return whether an owner of these bytes in a feature gets the reserve beyond the budget.
+
+        A lock takes its idempotency key along, but a flood of locks must not take any number.
+        """
+        return name in RESERVED_FOR or (reserved and held <= self._reserve())
 
     def _tightest(
         self, account: Account, reserved: bool, *, guaranteed: bool

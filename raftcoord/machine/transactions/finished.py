@@ -12,9 +12,17 @@ from itertools import islice
 from typing import Any, Final
 
 from msgspec import Raw, msgpack
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from raftcoord.commands import Ask, BeginTransaction, CallbackOptions, Meta, TransactionBounds, Vote
+from raftcoord.commands import (
+    OUTAGES,
+    Ask,
+    BeginTransaction,
+    CallbackOptions,
+    Meta,
+    TransactionBounds,
+    Vote,
+)
 from raftcoord.machine.budget import Budget
 from raftcoord.machine.store.accounts import Cost
 from raftcoord.machine.store.deadlines import Deadlines
@@ -81,6 +89,15 @@ class Remains(Record, frozen=True):
     request: Request
 
 
+class RefusedRemains(Remains, frozen=True):
+    """The same for a saga that a step has refused, from level 10 on. It also decodes `Remains`.
+
+    Without that step, a program that only checks `refused_by` would take an abort for a success.
+    """
+
+    refused_by: str | None = None
+
+
 class Row(Record, frozen=True):
     """Row of either table. `body` is `Details` or `Remains`, which indexes need not decode."""
 
@@ -92,7 +109,7 @@ class Row(Record, frozen=True):
 
 _encode: Callable[[Any], bytes] = msgpack.Encoder().encode
 _details = msgpack.Decoder(Details).decode
-_remains = msgpack.Decoder(Remains).decode
+_remains = msgpack.Decoder(RefusedRemains).decode
 _row = msgpack.Decoder(Row).decode
 
 
@@ -150,8 +167,7 @@ class FinishedTable:
         if (row := self._bare_row(number)) is None:
             return None
         left = _remains(row.body)
-        # Without this, a program that only checks `refused_by` would take an abort for a success.
-        refused_by = row.refused_by if isinstance(row, Remembered) else None
+        refused_by = left.refused_by
         bare = Transaction(
             participants=() if refused_by is None else (Participant(refused_by, "abort", True),),
             decide="on_request",
@@ -208,8 +224,7 @@ class FinishedTable:
         self.shrink(number)
         row = self.shrunk[number]
         self._store.delete(self.shrunk, number, row)
-        refused_by = next((one.name for one in record.participants if one.vote == "abort"), None)
-        self.remembered.add(number, Remembered(row.key, record.forget_at, row.body, refused_by))
+        self.remembered.add(number, Remembered(row.key, record.forget_at, row.body))
 
     def update(self, number: int, **changes: Any) -> None:
         """Replace fields in the `Details` of a whole transaction."""
@@ -232,6 +247,9 @@ class FinishedTable:
         record, ask = details.record, None if details.progress is None else details.progress.ask
         request = Request.of(ask, record.names(), record.meta)
         left = Remains(record.decision, record.reason, record.named, details.bare_meta(), request)
+        refusing = [one.name for one in record.participants if one.vote == "abort"]
+        if refusing and ask is not None and self._store.level >= OUTAGES:
+            left = RefusedRemains(**asdict(left), refused_by=refusing[0])
         self._store.delete(self.whole, number, row)
         self._store.put(self.shrunk, number, replace(row, body=Raw(_encode(left))))
 

@@ -105,7 +105,7 @@ class Transaction(Record, frozen=True):
     def is_bare(self) -> bool:
         """Whether its participants are no longer known, because it is `forgotten` or `shrunk`.
 
-        A remembered one still lists the participant that refused.
+        A shrunk saga still lists the participant that refused.
         """
         return self.mark
 

@@ -27,10 +27,11 @@ from raftcoord.machine.store.tables import PackedTable, Record, Store
 from raftcoord.machine.transactions.owners import ACCOUNT
 
 SPACE_DIVISOR: Final = 4
-ROW_BYTES: Final = 240
-"""Bytes counted for a row's objects and index entries, in addition to its MessagePack. With a key
-of 40 characters that makes 330; CPython allocated 314 to 362."""
-_LARGEST_ROW: Final = 1_024
+ROW_BYTES: Final = 160
+"""Bytes counted for a row's objects and index entries. Its MessagePack counts twice, because the
+index has a copy of the key. With a key of 40 characters that makes 330; CPython allocated 314 to
+362."""
+_LARGEST_ROW: Final = 1_536
 """Bytes. A key and a participant's name have at most 256 each."""
 _NAME: Final = "remembered"
 _TIMER: Final = (_NAME, 0)
@@ -41,13 +42,11 @@ class Remembered(Record, frozen=True):
 
     Args:
         body: the `finished.Remains`.
-        refused_by: the participant that voted to abort, if that is known.
     """
 
     key: str | None
     forget_at: int
     body: Raw
-    refused_by: str | None
 
 
 class RememberedKeys:
@@ -119,7 +118,7 @@ class RememberedKeys:
 
     def _count(self, number: int, sign: int) -> None:
         packed: Any = self.table.rows[number]
-        self._store.set(self._total, "bytes", self.size + sign * (ROW_BYTES + len(packed)))
+        self._store.set(self._total, "bytes", self.size + sign * (ROW_BYTES + 2 * len(packed)))
 
     def _schedule(self, row: Remembered) -> None:
         """Make sure that `_trim` runs after a row has expired, and at once beyond the limit."""
@@ -143,5 +142,5 @@ class RememberedKeys:
         """Recompute the size from the table, in steps."""
         rows: Iterator[Any] = iter(self.table.rows.values())
         while batch := list(islice(rows, PER_YIELD)):
-            self._total["bytes"] += ROW_BYTES * len(batch) + sum(map(len, batch))
+            self._total["bytes"] += ROW_BYTES * len(batch) + 2 * sum(map(len, batch))
             yield

@@ -258,6 +258,35 @@ def test_flood_of_locks_takes_few_idempotency_keys_beyond_the_budget(identity):
     assert shop.machine.budget.used - before <= 0.1 * MIB
 
 
+@pytest.mark.parametrize("identity", ["", "shop"])
+def test_owner_of_many_idempotency_keys_gets_a_lock_beyond_the_budget(identity):
+    shop, keys = Shop(identity=identity), count()
+    while shop.machine._store.accounts["idempotency"].bytes < 0.05 * MIB:
+        shop.send_own(c.KeepAlive((shop.session,)), key=str(next(keys)))
+    shop.overdraw()
+    assert isinstance(shop.send_own(c.AcquireLock("a", "me", ttl=HOUR), key="new"), c.Granted)
+
+
+def test_finished_runs_make_room_for_the_results_of_waiting_ones():
+    shop, result = Shop(), b"1" * 16_000
+    refused = shop.take(shop.begin().id)
+    shop.step(refused, "a", vote="abort")
+    shop.step(refused, "a", decision="abort")
+    numbers = [reply.id for reply in shop.fill(lambda: shop.queue(steps=("a", "b", "c")))[0]]
+    assert len(numbers) * len(result) > 1.25 * MIB
+    for number in numbers:
+        run = shop.take(number)
+        shop.step(run, "a")
+        shop.step(run, "b", result=result)
+        assert shop.view(number).participants["b"].result == result
+        shop.step(run, "c")
+        assert not shop.view(number).shrunk
+    assert shop.machine.budget.used < 1.05 * MIB
+    view = shop.view(refused.id)
+    assert (view.shrunk, view.participants["a"].vote) == (True, "abort")
+    check_indexes(shop.machine)
+
+
 def test_level_9_keeps_its_rules():
     shop = Shop(level=9)
     numbers = shop.overdraw()
@@ -277,8 +306,9 @@ def test_commits_with_parts_omit_hooks_and_outbox_messages(level):
     hook = f"{ON_COMMIT}ship"
     shop.step(shop.take(shop.begin(("a", hook)).id), "a")
     votes = {"a": "commit"}
-    shop.begin(("a",), prefix=KEY_MARK, ask=None, votes=votes)
-    transfer, saga, done = [shop.begin(("a",), ask=ask).id for ask in (None, "in_order", None)]
+    shop.begin(("a",), KEY_MARK, ask=None, votes=votes, callbacks={"a": "http://service.example/"})
+    transfer = shop.begin(("a",), f"pay/{KEY_MARK}", ask=None).id
+    saga, done = [shop.begin(("a",), ask=ask).id for ask in ("in_order", None)]
     for number in (transfer, saga, done):
         shop.send_own(c.VoteTransaction(number, votes))
     shop.send_own(c.AcknowledgeTransaction(done, "a"))

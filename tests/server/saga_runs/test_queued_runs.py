@@ -1,6 +1,8 @@
 """What a relay sends: queued runs, and the list of the commits that may have parts."""
 
+from raftcoord.commands import TransactionBounds
 from raftcoord.shared.saga_hooks import ON_COMMIT
+from tests.server.harness import raise_level
 from tests.server.saga_runs.helpers import PREFIX, Cluster, in_cluster
 
 RUN = {"participants": ["a", "b"], "timeout": 1, "ask": "in_order", "key": f"{PREFIX}1"}
@@ -27,6 +29,18 @@ async def test_queued_is_ignored_during_an_upgrade(cluster: Cluster) -> None:
 async def test_remember_is_ignored_during_an_upgrade(cluster: Cluster) -> None:
     number = (await cluster.post("/v1/runs", RUN | {"remember": True}))["id"]
     assert cluster.machine.transactions.table[number].retention == 3_600_000
+
+
+@in_cluster(level=9)
+async def test_node_that_is_behind_learns_the_level_before_a_begin(cluster: Cluster) -> None:
+    def catch_up(done) -> None:
+        raise_level(cluster.server)
+        read_barrier(done)
+
+    read_barrier, cluster.node.read_barrier = cluster.node.read_barrier, catch_up
+    number = (await cluster.post("/v1/runs", RUN | {"queued": True, "remember": True}))["id"]
+    record = cluster.machine.transactions.table[number]
+    assert (record.is_queued, record.retention) == (True, TransactionBounds.REMEMBERED)
 
 
 @in_cluster()

@@ -76,7 +76,7 @@ class BudgetModel(Model):
     """Model of the limits.
 
     Attributes:
-        shrinking_until: the last revision at which transactions could shrink under pressure.
+        shrinking_until: the last revision at which transactions could shrink.
     """
 
     def __init__(self) -> None:
@@ -93,7 +93,8 @@ class BudgetModel(Model):
 
     def read(self, entry: Entry) -> None:
         self._used[entry.number] = entry.machine.budget.used
-        if self._shrinks:  # the commands of a duplicate batch have their original revisions
+        # The commands of a duplicate batch have their original revisions.
+        if self._shrinks or (entry.machine.level >= OUTAGES and self._may_have_exceeded(entry)):
             self.shrinking_until = max(self.shrinking_until, entry.revision)
         # The acquire of a claim follows as a part, which needs the use before the claim.
         if entry.events or not isinstance(entry.reply, RunClaimed):
@@ -153,6 +154,11 @@ class BudgetModel(Model):
         """Return whether the state was larger than the budget before or after a log entry."""
         used = max(self._used.get(entry.number - 1, 0), entry.machine.budget.used)
         return 0 < self._limits.get("memory", 0) < used
+
+    def _may_have_exceeded(self, entry: Entry) -> bool:
+        """Return whether the state could exceed the budget during a log entry."""
+        used = max(self._used.get(entry.number - 1, 0), entry.machine.budget.used)
+        return 0 < self._limits.get("memory", 0) < used + LARGEST_JOIN
 
     def _room(self, entry: Entry, feature: str, identity: str | None = None) -> float:
         """Return the bytes that the sender of the entry's command may still add to a feature.

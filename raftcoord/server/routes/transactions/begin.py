@@ -110,7 +110,7 @@ def begin(context: AppContext, request: Request, body: Begin) -> BeginTransactio
         key=body.key,
         ask=body.ask,
         options=_options(body),
-        remember=body.remember and context.machine.level >= OUTAGES,
+        remember=body.remember,
     )
 
 
@@ -118,6 +118,8 @@ async def execute(
     context: AppContext, request: Request, command: BeginTransaction, *, for_workers: bool = False
 ) -> CommandResult:
     """Submit a begin with a nonce for its callbacks, the trace context and `for_workers`."""
+    if context.machine.level < OUTAGES:
+        command = await within_level(context, command)
     options = command.options or CallbackOptions()
     if for_workers:
         command = structs.replace(command, for_workers=True)
@@ -128,6 +130,15 @@ async def execute(
         if trace := trace_context(headers.get(TRACE, ""), headers.getall(TRACE_STATE, ())):
             command = structs.replace(command, options=structs.replace(options, trace=trace))
     return await submit(context, request, command)
+
+
+async def within_level(context: AppContext, command: BeginTransaction) -> BeginTransaction:
+    """Return a begin without the fields that the cluster lacks until its upgrade has finished."""
+    if command.queued or command.remember:
+        await context.gateway.confirm()  # a node that is catching up has an outdated level
+    if context.machine.level >= OUTAGES:
+        return command
+    return structs.replace(command, queued=False, ignore_window=False, remember=False)
 
 
 def _options(body: Begin) -> CallbackOptions | None:
