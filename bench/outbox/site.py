@@ -37,11 +37,11 @@ _KEEP_TEMPLATE: Final = """
 create temporary table template as
 select *, right(key, 36) as row_id, right(arguments ->> 'key', 32) as run_id from raftcoord.queue
 """
-"""A row's key ends with a UUID, and its run's key with 32 random hexadecimal digits."""
+"""A row's key ends with a UUID, and its run's key with the digits of that UUID."""
 _COPY_TEMPLATE: Final = """
 insert into raftcoord.queue (key, name, kind, arguments)
 select replace(key, row_id, new_id), name, kind,
-    replace(replace(arguments::text, run_id, md5(new_id)),
+    replace(replace(arguments::text, run_id, replace(new_id, '-', '')),
         %s::text, number::text)::json
 from template, (
     select number, gen_random_uuid()::text as new_id from generate_series(%s::int, %s::int) number

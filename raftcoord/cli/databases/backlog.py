@@ -68,10 +68,11 @@ def _problems(found: Report, max_age: float) -> list[str]:
         problems.append(
             f"{found.held} rows are held back, the oldest for {found.held_age:.1f} s, more than"
             f" --max-age, because the window of {', '.join(found.sagas) or 'their saga'} was full:"
-            " check with `raftcoord workers` that a relay and enough workers run, and with"
-            " `raftcoord tx ls --problem any` that the runs do not fail"
+            " check with `raftcoord workers` that a relay and enough workers run, with"
+            " `raftcoord tx ls --problem any` that the runs do not fail, and with `raftcoord budget"
+            " show` that transactions have space"
         )
-    if found.relay_age > max_age:
+    elif found.relay_age > max_age:  # a held row counts for this age while a relay tries it
         problems.append(
             f"the relay is {found.relay_age:.1f} s behind, more than --max-age: check that"
             " `raftcoord worker` or `raftcoord tx recover` runs for this database, and read its log"

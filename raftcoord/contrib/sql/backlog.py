@@ -82,13 +82,15 @@ def report(connection: Any) -> Report:
     rows: Counter[str] = Counter()
     relay_age = 0.0
     held_age = 0.0
+    has_running = any(group.state == "running" for group in groups)
     for group in groups:
         rows[group.state] += group.rows
         if group.state == "ready":
             # Not `overdue`: a relay that cannot reach the cluster renews `due` at each attempt.
             relay_age = max(relay_age, group.age)
-        elif group.state == "running":
-            # Only the relay can notice its end, and let the next row of its order follow.
+        elif group.state == "running" or (group.state == "behind" and has_running):
+            # Only the relay can notice the end of a run, and let the next row of its order follow.
+            # It checks a long run rarely, unless it finds a row behind it.
             relay_age = max(relay_age, group.overdue)
         elif group.state == "held":
             held_age = group.age

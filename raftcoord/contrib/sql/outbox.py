@@ -24,7 +24,7 @@ from raftcoord.client.options import (
 from raftcoord.client.sagas.steps import Saga, new_run
 from raftcoord.client.transactions import SAGA_TIMEOUT
 from raftcoord.commands import Ask, TransactionBounds
-from raftcoord.contrib.sql import databases
+from raftcoord.contrib.sql import databases, run_keys
 from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.operations.driver import Driver, Outgoing
 from raftcoord.errors import Malformed
@@ -194,7 +194,8 @@ def _saga(
             if value != defaults.get(name):
                 text = f"a Saga has its own options: pass {name}= to Saga(), if it has that one"
                 raise Malformed(text, field=name, allowed="meta, key and order")
-        return Outgoing(_new_key(""), "run", _run_request(urls, meta, key), _order_name(order))
+        row_key = _new_key("")
+        return Outgoing(row_key, "run", _run_request(urls, meta, key, row_key), _order_name(order))
     if key is not None:
         text = "key applies only to a Saga; with URLs, the call returns a new key"
         raise Malformed(text, field="key", allowed="only with a Saga")
@@ -203,25 +204,13 @@ def _saga(
     )
 
 
-def _run_request(saga: Saga, meta: Any, key: str | None) -> dict[str, Any]:
-    new = new_run(saga, None, key)
-    options: dict[str, Any] = {"timeout": new.timeout, "retention": _RETENTION}
+def _run_request(saga: Saga, meta: Any, key: str | None, row_key: str) -> dict[str, Any]:
+    new = new_run(saga, None, run_keys.generated_key(row_key) if key is None else key)
+    retention = run_keys.REMEMBER if key is not None and new.remember else _RETENTION
+    options: dict[str, Any] = {"timeout": new.timeout, "retention": retention}
     options |= {name: value for name, value in new.options.items() if value is not None}
     full_key = fields.name("key", options.pop("key"))
-    request = _saga_request(new.urls, meta, options) | {"key": full_key}
-    if asks_to_remember(request) and not new.remember:
-        request["retention"] += 0.001
-    return request
-
-
-def asks_to_remember(request: Mapping[str, Any]) -> bool:
-    """Return whether the cluster is to remember the key of the run with these stored arguments.
-
-    A relay of 0.8.0 rejects a further argument, and needs a `retention`. So exactly the default
-    stands for `remember`, and a run that has that retention without it gets a millisecond more.
-    This also covers the rows that 0.8.0 has written, which do not say who chose their key.
-    """
-    return bool(request["retention"] == _RETENTION)
+    return _saga_request(new.urls, meta, options) | {"key": full_key}
 
 
 def _saga_request(urls: Any, meta: Any, options: dict[str, Any]) -> dict[str, Any]:

@@ -25,7 +25,7 @@ from raftcoord.client import Client, Misused, extensions
 from raftcoord.client.sagas.beginning import NewRun, begin_run
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.contrib.sql.operations.records import BATCH, ClaimedRow
-from raftcoord.contrib.sql.outbox import asks_to_remember
+from raftcoord.contrib.sql.run_keys import asks_to_remember, may_wait
 from raftcoord.errors import LimitReached, Malformed, OutcomeUnknown, RaftcoordError
 
 GROUP: Final = BATCH // 4
@@ -109,7 +109,7 @@ async def _begin_all(
 
 
 async def _begin(connection: ClusterConnection, attempt: Attempt, *, in_doubt: bool) -> None:
-    request = attempt.unsent.request
+    row, request = attempt.unsent
     options: Any = {name: request[name] for name in request.keys() - {"urls", "timeout"}}
     if remember := asks_to_remember(request):
         del options["retention"]
@@ -119,7 +119,7 @@ async def _begin(connection: ClusterConnection, attempt: Attempt, *, in_doubt: b
         options,
         remember=remember,
         queued=True,
-        ignore_window=in_doubt,
+        ignore_window=in_doubt or not may_wait(row.key, request),
     )
     try:
         beginning = begin_run(connection, new)

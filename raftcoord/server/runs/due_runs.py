@@ -196,7 +196,11 @@ class DueRuns:
         for prefix in prefixes:
             if prefix in self._queues:
                 for queue in self._queues[prefix].values():
-                    queue.busy.end(number, self.now())
+                    queue.busy.end(number, self.now(), self._has_committed)
+
+    def _has_committed(self, number: int) -> bool:
+        record = self._machine.transactions.stored.get(number)
+        return record is not None and record.decision == "commit"
 
     def _schedule(
         self, queues: Iterable[RunQueue], number: int, due_since: float = math.inf

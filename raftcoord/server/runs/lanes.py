@@ -5,7 +5,8 @@ time out. Each run is therefore in a lane, and three rules choose between the la
 
 1. Healthy and failing runs each get half of the busy workers. Within the failing half, steps get
    half, and undos and hooks the other. A kind with no due run leaves its half to the other.
-2. A queued run has no timeout yet, so it waits for the healthy runs that have one.
+2. A queued run has no timeout yet, so it waits for the healthy runs that have one. While retries
+   of steps succeed, it waits for those too, or the runs from an outage would time out after it.
 3. A full cluster holds back the runs that have completed no step, and so have no result to lose.
 
 Each queue divides only the workers that claim from it. If that holds at every node and for every
@@ -13,7 +14,7 @@ version of the workers, it holds for their sum. A count of all locks would inste
 callers of `Saga.run`, which are no workers.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from enum import IntEnum
 from typing import Final
 
@@ -32,6 +33,9 @@ HUNG: Final = 300.0
 runs that hang for ever would leave all remaining workers to the other kind."""
 SHORTEST_TURN: Final = 0.001
 """Seconds that a run counts at least. That is the resolution of uvloop's clock."""
+PASSES: Final = 2
+"""Retries that may overtake queued runs after each one that succeeds. With more than one, their
+share of the workers grows. Retries that hang earn none, and one that fails ends it."""
 
 
 class Lane(IntEnum):
@@ -140,6 +144,7 @@ class BusyWorkers:
     def __init__(self) -> None:
         self._all = _Halves()
         self._failing = _Halves()
+        self._passes = 0
 
     def choose(self, firsts: Mapping[Lane, Due], now: float) -> Due | None:
         """Return the run for the next worker, given the first run of each lane."""
@@ -153,7 +158,10 @@ class BusyWorkers:
 
         step = first_due(FAILING_FIRST_STEP, FAILING_LATER_STEP)
         failing = self._failing.choose(step, first_due(FAILING_AFTER_DECISION), now)
-        return self._all.choose(first_due(BEGUN, STARTED) or first_due(QUEUED), failing, now)
+        healthy = first_due(BEGUN, STARTED)
+        if healthy is None and step is not None and self._passes:
+            return failing
+        return self._all.choose(healthy or first_due(QUEUED), failing, now)
 
     def add(self, number: int, lane: Lane, now: float) -> None:
         """Count a run as occupying a worker."""
@@ -165,10 +173,13 @@ class BusyWorkers:
             self._failing.limited[number] = now
         else:
             self._failing.preferred[number] = now
+            self._passes = max(self._passes - 1, 0)
 
-    def end(self, number: int, now: float) -> None:
+    def end(self, number: int, now: float, has_committed: Callable[[int], bool]) -> None:
         """Stop counting a run that is finished or unlocked."""
         if number in self._all.limited:
+            if number in self._failing.preferred:
+                self._passes = PASSES if has_committed(number) else 0
             self._failing.end(number, now)
         self._all.end(number, now)
 

@@ -10,6 +10,7 @@ from raftcoord.client import Saga
 from raftcoord.contrib import sql
 from raftcoord.contrib.sql import held_rows, recovery, run_groups
 from raftcoord.errors import Forbidden
+from raftcoord.machine.transactions.windows import Windows
 from tests.contrib.sql.backlogs import backlog, limit_windows
 from tests.contrib.sql.databases import on, through
 
@@ -118,6 +119,45 @@ def test_full_window_costs_one_request_for_each_probe(backlog, requests, monkeyp
     assert len(relay.deliver(0)) == WINDOW
 
 
+@on("sqlite")
+def test_claims_of_held_rows_grow_while_there_is_room(backlog, monkeypatch):
+    backlog.add_runs(range(WINDOW + 60))
+    backlog.recover()
+    monkeypatch.setattr(Windows, "require_room", lambda *_: None)
+    claim = held_rows.HeldRows.claim
+    claims = []
+    monkeypatch.setattr(
+        held_rows.HeldRows, "claim", lambda *given: claims.append(1) or claim(*given)
+    )
+    assert len(backlog.recover()) == 60
+    assert len(claims) < 10
+
+
+@on("sqlite")
+@pytest.mark.parametrize("retention", [None, 3_600])
+def test_repeat_at_a_full_window_does_not_outlast_its_key(raftcoord_cluster, backlog, retention):
+    saga = Saga("pay", retention=retention)
+    charged = []
+    saga.step(lambda message: charged.append(message.meta["n"]), name="charge")
+
+    def place(number, key=None):
+        sql.saga(backlog.db, saga, meta={"n": number}, key=key)
+        backlog.db.commit()
+        backlog.recover()
+
+    place(0, "0")
+    saga.work(backlog.client, once=True)
+    for number in range(1, WINDOW + 2):
+        place(number)
+    place(0, "0")
+    assert len(backlog.rows()) == (1 if retention else 2)
+    raftcoord_cluster.advance(7_200)
+    for _ in range(2):
+        saga.work(backlog.client, once=True)
+        backlog.recover()
+    assert (sorted(charged), backlog.rows()) == (list(range(WINDOW + 2)), [])
+
+
 def test_concurrent_relays_begin_each_held_run_once(backlog):
     backlog.add_runs(range(20))
     connections = [backlog.database.connect() for _ in range(3)]
@@ -165,6 +205,18 @@ def test_unreadable_held_row_is_rejected_and_holds_up_no_other(backlog):
     backlog.update(f"arguments = '[]' where arguments ->> '$.meta.n' = {WINDOW}")
     backlog.work()
     assert [part.outcome for part in backlog.recover()] == ["sent", "rejected"]
+
+
+def test_row_behind_a_rarely_checked_run_shows_a_dead_relay(backlog):
+    backlog.add_runs([0], order="a")
+    backlog.recover(wait=0)
+    backlog.add_runs([1], order="a")
+    hour = "interval '1 hour'" if backlog.is_postgres else "3600"
+    backlog.update(f"due = due + {hour} where began is not null")
+    backlog.update(f"due = due - {hour} where began is null")
+    assert sql.backlog(backlog.db).age > 3_000
+    backlog.recover(wait=0)
+    assert sql.backlog(backlog.db).age < 3_000
 
 
 def test_check_of_the_backlog_names_the_full_window(backlog):

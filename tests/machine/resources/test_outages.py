@@ -128,6 +128,21 @@ def test_window_holds_back_only_the_queued_runs_of_its_saga():
     assert isinstance(shop.queue(), LimitReached)
 
 
+def test_finished_runs_of_a_backlog_leave_space_for_other_programs():
+    shop = Shop()
+
+    def finish_two():
+        replies = [shop.queue(steps=("a",), meta=META) for _ in range(2)]
+        for reply in replies:
+            if not isinstance(reply, LimitReached):
+                shop.step(shop.take(reply.id), "a")
+        return replies[-1]
+
+    assert shop.fill(finish_two)[1].fields["reason"] == "window"
+    assert shop.queue(prefix="steps/other/").id
+    assert len(shop.fill(lambda: shop.begin(meta=META))[0]) > 5
+
+
 def test_repeat_finds_its_run_in_a_full_window():
     shop = Shop()
     begun, _ = shop.fill(shop.queue)

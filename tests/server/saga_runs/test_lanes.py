@@ -157,3 +157,19 @@ async def test_queued_run_gets_its_half_beside_retries(cluster: Cluster) -> None
     await begin(cluster, "step", 2)
     queued = await cluster.begin(queued=True)
     assert queued in [number_of(await cluster.claim(owner)) for owner in "vw"]
+
+
+@pytest.mark.parametrize("has_next", [False, True])
+@in_cluster()
+async def test_retries_that_succeed_overtake_queued_runs(cluster: Cluster, has_next: bool) -> None:
+    await begin(cluster, "step", 12)
+    for _ in range(12):
+        await cluster.begin(meta={"kind": "queued"}, queued=True)
+    runs = {owner: await cluster.claim(owner) for owner in "uvwx"}
+    assert sorted(map(kind_of, runs.values())) == ["queued", "queued", "step", "step"]
+    for owner in "uvwxuvwx":
+        following = (await cluster.step(runs[owner], "a", owner=owner, next=has_next))["next"]
+        runs[owner] = following or await cluster.claim(owner)
+    assert set(map(kind_of, runs.values())) == {"step"}
+    await fail(cluster, runs["u"], "u")
+    assert kind_of(await cluster.claim("u")) == "queued"
