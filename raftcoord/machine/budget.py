@@ -305,8 +305,9 @@ class Budget(Resource):
         held = store.bytes_of(identity)
         if guaranteed and held > SHARE * free:
             # The workers of an identity whose runs fill the budget need sessions to finish them.
-            held = sum(store.accounts[it].by_identity.get(identity, 0) for it in RESERVED_FOR)
-            free = self._free_in_reserve()
+            taken = sum(store.accounts[it].by_identity.get(identity, 0) for it in RESERVED_FOR)
+            if taken <= SHARE * self._free_in_reserve():
+                return
         yield MEMORY, held, free
 
     def _is_guaranteed(self, name: str, held: int, reserved: bool) -> bool:

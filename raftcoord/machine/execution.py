@@ -18,7 +18,7 @@ from raftcoord.commands import BUDGETED, OUTAGES, BatchDone, ClaimRun, Envelope,
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import InternalError, LimitReached, RaftcoordError
 from raftcoord.machine.access.access import Access
-from raftcoord.machine.budget import Budget
+from raftcoord.machine.budget import MEMORY, Budget
 from raftcoord.machine.events import AlarmRaised
 from raftcoord.machine.locks.elections import Elections
 from raftcoord.machine.requests.dedup import CHANGING, RequestDedup
@@ -191,11 +191,13 @@ class Executor:
         is_exempt = command.priority or command.essential or type(reply) is Replayed
         if is_exempt or self._budget.is_far_from_limits() or self._store.level < BUDGETED:
             return
-        if type(command) is ClaimRun and self._store.level >= OUTAGES:
-            return  # it continues begun work, and adds at most one lock for each run
         try:
             self._budget.check(envelope.identity)
-        except LimitReached:
+        except LimitReached as error:
+            # A claim continues begun work. Only an operator's own limit on locks applies to it.
+            is_claim = type(command) is ClaimRun and self._store.level >= OUTAGES
+            if is_claim and error.fields["name"] == MEMORY:
+                return
             self._store.rollback(savepoint)
             raise
 

@@ -248,7 +248,7 @@ class FinishedTable:
         request = Request.of(ask, record.names(), record.meta)
         left = Remains(record.decision, record.reason, record.named, details.bare_meta(), request)
         refusing = [one.name for one in record.participants if one.vote == "abort"]
-        if refusing and ask is not None and self._store.level >= OUTAGES:
+        if refusing and ask is not None and details.plan is None and self._store.level >= OUTAGES:
             left = RefusedRemains(**asdict(left), refused_by=refusing[0])
         self._store.delete(self.whole, number, row)
         self._store.put(self.shrunk, number, replace(row, body=Raw(_encode(left))))

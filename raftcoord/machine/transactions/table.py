@@ -185,12 +185,13 @@ class TransactionTable:
 
         These are the transactions that pile up as committed while a receiver is down.
         """
-        if self.progress.ask(number) is None:
-            # A receiver may derive the key of its own two-phase commit from a message's.
-            waiting = [one.name for one in record.participants if not one.acked]
-            has_urls = len(self.callbacks.pending(number, waiting)) == len(waiting)
-            return not (has_urls and KEY_MARK in (record.key or ""))
-        return not any(map(is_hook, record.names()))
+        if self.progress.ask(number) is not None:
+            return not any(map(is_hook, record.names()))
+        if KEY_MARK not in (record.key or ""):
+            return True
+        # A receiver may derive the key of its own two-phase commit from a message's.
+        waiting = [one.name for one in record.participants if not one.acked]
+        return len(self.callbacks.pending(number, waiting)) < len(waiting)
 
     def add_attempts(
         self,

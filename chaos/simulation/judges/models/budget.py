@@ -1,7 +1,8 @@
 """The memory budget.
 
 - A command that frees space or finishes begun work is never rejected for space. From level 10
-  on that includes a claim, and sessions and locks have their reserve however large the rest is.
+  on, only the locks' own limit rejects a claim, and sessions and locks have their reserve however
+  large the rest is.
 - New work is accepted only within the budget, the reserve, its feature's limit and its owner's
   share. It is rejected only close to one of them.
 - With access control, from level 5 on, the owner is an identity, which is counted across features.
@@ -116,7 +117,8 @@ class BudgetModel(Model):
                 )
             self._shrinks = self._shrinks if command.shrink is None else command.shrink
         elif isinstance(reply, LimitReached) and reply.fields.get("reason") in ("memory", "share"):
-            if type(command) in ESSENTIAL or _only_deletes_keys(entry) or _is_exempt_claim(entry):
+            is_claim = _is_exempt_claim(entry) and reply.fields["name"] == "memory"
+            if type(command) in ESSENTIAL or _only_deletes_keys(entry) or is_claim:
                 raise Violation(BUDGET, f"{command} is rejected for space")
             # With shrinking, a rejection frees space, so the state no longer shows its cause.
             feature, owner = reply.fields["field"], reply.fields["owner"]
