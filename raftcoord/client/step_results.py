@@ -58,7 +58,7 @@ class DeletedResults(dict[str, Any]):
     def __missing__(self, name: str) -> NoReturn:
         raise KeyError(
             f"the result of {name} is no longer stored, because the transaction has shrunk: check"
-            " its `shrunk` first, or keep results for longer with `retention`"
+            " its `shrunk` first; unless memory is short, `retention` keeps results for longer"
         )
 
 

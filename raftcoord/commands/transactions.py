@@ -479,7 +479,7 @@ _SENTENCES: refusals.Sentences = {
         " resolve stuck ones, or pass a shorter retention"
     ),
     "limit-reached:window": (
-        "the free space for transactions admits no more unfinished runs of {name}; nothing was"
+        "the unfinished runs of {name} take half of the free space for transactions; nothing was"
         " changed; retry when some have finished"
     ),
     "malformed:abort-on": "abort_on may list only the statuses 400 to 599",

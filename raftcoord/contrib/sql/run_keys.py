@@ -1,9 +1,9 @@
 """What the outbox row of a `Saga`'s run says about its key.
 
 A row may wait for its saga's window only if no repeat can outlast the key meanwhile: the key is
-generated, or the cluster remembers it for 35 days. A relay of 0.8.0 rejects a row with a further
-argument, so both facts are encoded in the arguments that it knows. The rows that 0.8.0 has written
-show neither, and so keep their retention and never wait.
+generated, or the cluster keeps it for long. A relay of 0.8.0 rejects a row with a further argument,
+so a generated key and `remember` are encoded in the arguments that it knows. The rows that 0.8.0
+has written show neither, and so keep their retention.
 """
 
 from collections.abc import Mapping
@@ -13,6 +13,8 @@ from raftcoord.commands import TransactionBounds
 
 REMEMBER: Final = (TransactionBounds.RETENTION + 1) / 1000
 """The `retention` that stands for `remember`. It is a millisecond more than the default."""
+LONG_RETENTION: Final = 7 * 86_400
+"""Seconds. They cover a webhook's repeats of three days, and a wait of four."""
 _UUID_LENGTH: Final = 36
 
 
@@ -28,4 +30,6 @@ def asks_to_remember(request: Mapping[str, Any]) -> bool:
 
 def may_wait(row_key: str, request: Mapping[str, Any]) -> bool:
     """Return whether a row may be held back for any time without the risk of a second run."""
-    return asks_to_remember(request) or bool(request["key"].endswith(generated_key(row_key)))
+    if asks_to_remember(request) or request["retention"] >= LONG_RETENTION:
+        return True
+    return bool(request["key"].endswith(generated_key(row_key)))

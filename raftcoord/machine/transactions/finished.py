@@ -37,6 +37,9 @@ from raftcoord.machine.transactions.remembered import Remembered, RememberedKeys
 
 ROW_BYTES: Final = 190
 """Bytes charged for a row's objects and index entries, including those of a key."""
+EXAMINED_AT_ONCE: Final = 256
+"""Rows in one search for a prefix."""
+_CURSOR: Final = "shrink-cursor"
 
 
 class Details(Record, frozen=True):
@@ -260,6 +263,25 @@ class FinishedTable:
         left = filter(self.whole.rows.get, self.whole.order.after(None))
         for number in list(islice(left, count)):
             self.shrink(number)
+
+    def shrink_with_prefix(self, prefix: str, count: int) -> None:
+        """Shrink some whole transactions whose keys have a prefix.
+
+        No index lists them, so each call examines the next few of all, in the order of their ids.
+        """
+        assert self.whole.order is not None
+        counters = self._store.counters
+        numbers = list(islice(self.whole.order.after(counters.get(_CURSOR)), EXAMINED_AT_ONCE))
+        cursor = numbers[-1] if len(numbers) == EXAMINED_AT_ONCE else 0
+        for number in numbers:
+            row = self.whole.get(number)
+            if row is not None and (row.key or "").startswith(prefix):
+                self.shrink(number)
+                count -= 1
+                if not count:
+                    cursor = number
+                    break
+        self._store.set(counters, _CURSOR, cursor)
 
     def delete(self, number: int) -> None:
         """Delete a transaction of any of the three kinds."""

@@ -4,10 +4,7 @@ A backlog is safe in the outbox, whereas in the cluster it takes the memory of a
 A queued begin is therefore rejected while its saga's runs weigh more than half of the free space
 for transactions. The begin itself checks that, so the limit is exact for any number of relays.
 
-Finished runs take space too, until their retention ends. Once transactions have nearly used up
-theirs, all windows therefore close, and the rest is left to the programs that have no outbox.
-
-A saga without unfinished runs may always begin one, so a window delays rows but starves none.
+A saga without such runs may always begin one, so a window delays rows but starves none.
 """
 
 from collections.abc import Iterator
@@ -25,8 +22,6 @@ from raftcoord.shared.saga_keys import saga_prefix
 
 RUN_WEIGHT: Final = 4_096
 """Bytes of a run without `meta`, once it has a whole history of failures."""
-CLOSING_PERCENT: Final = 85
-"""Use of the transactions' space from which windows are closed. An owner's share ends at 89 %."""
 
 
 class Windows:
@@ -51,12 +46,8 @@ class Windows:
             free: bytes that transactions may still take, or None if nothing limits them.
         """
         saga = saga_prefix(record.key)
-        if free is not None and (self.weights.get(saga) or 0) > (size := self._size(free)):
-            raise refuse(LimitReached, field=ACCOUNT, limit=size, name=saga, reason="window")
-
-    def _size(self, free: int) -> int:
-        used = self.table.account.bytes
-        return 0 if used * 100 >= (used + free) * CLOSING_PERCENT else free // 2
+        if free is not None and (self.weights.get(saga) or 0) > free // 2:
+            raise refuse(LimitReached, field=ACCOUNT, limit=free // 2, name=saga, reason="window")
 
     def enter(self, number: int, record: Transaction) -> None:
         """Count a new run in its saga's window."""

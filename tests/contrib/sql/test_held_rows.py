@@ -134,7 +134,7 @@ def test_claims_of_held_rows_grow_while_there_is_room(backlog, monkeypatch):
 
 
 @on("sqlite")
-@pytest.mark.parametrize("retention", [None, 3_600])
+@pytest.mark.parametrize("retention", [None, 3_600, 7 * 86_400])
 def test_repeat_at_a_full_window_does_not_outlast_its_key(raftcoord_cluster, backlog, retention):
     saga = Saga("pay", retention=retention)
     charged = []
@@ -150,12 +150,13 @@ def test_repeat_at_a_full_window_does_not_outlast_its_key(raftcoord_cluster, bac
     for number in range(1, WINDOW + 2):
         place(number)
     place(0, "0")
-    assert len(backlog.rows()) == (1 if retention else 2)
+    place(WINDOW + 2, "new")
+    assert (saga.get(backlog.client, "new") is None) == (retention != 3_600)
     raftcoord_cluster.advance(7_200)
     for _ in range(2):
         saga.work(backlog.client, once=True)
         backlog.recover()
-    assert (sorted(charged), backlog.rows()) == (list(range(WINDOW + 2)), [])
+    assert (sorted(charged), backlog.rows()) == (list(range(WINDOW + 3)), [])
 
 
 def test_concurrent_relays_begin_each_held_run_once(backlog):

@@ -128,21 +128,6 @@ def test_window_holds_back_only_the_queued_runs_of_its_saga():
     assert isinstance(shop.queue(), LimitReached)
 
 
-def test_finished_runs_of_a_backlog_leave_space_for_other_programs():
-    shop = Shop()
-
-    def finish_two():
-        replies = [shop.queue(steps=("a",), meta=META) for _ in range(2)]
-        for reply in replies:
-            if not isinstance(reply, LimitReached):
-                shop.step(shop.take(reply.id), "a")
-        return replies[-1]
-
-    assert shop.fill(finish_two)[1].fields["reason"] == "window"
-    assert shop.queue(prefix="steps/other/").id
-    assert len(shop.fill(lambda: shop.begin(meta=META))[0]) > 5
-
-
 def test_repeat_finds_its_run_in_a_full_window():
     shop = Shop()
     begun, _ = shop.fill(shop.queue)
@@ -284,6 +269,9 @@ def test_owner_of_many_idempotency_keys_gets_a_lock_beyond_the_budget(identity):
 
 def test_finished_runs_make_room_for_the_results_of_waiting_ones():
     shop, result = Shop(), b"1" * 16_000
+    others = [shop.begin(("a",), "steps/other/", votes={"a": "abort"}).id for _ in range(300)]
+    for number in others:
+        shop.send_own(c.AcknowledgeTransaction(number, "a"))
     refused = shop.take(shop.begin().id)
     shop.step(refused, "a", vote="abort")
     shop.step(refused, "a", decision="abort")
@@ -297,6 +285,7 @@ def test_finished_runs_make_room_for_the_results_of_waiting_ones():
         shop.step(run, "c")
         assert not shop.view(number).shrunk
     assert shop.machine.budget.used < 1.05 * MIB
+    assert not any(shop.view(number).shrunk for number in others)
     view = shop.view(refused.id)
     assert (view.shrunk, view.participants["a"].vote) == (True, "abort")
     check_indexes(shop.machine)
@@ -310,6 +299,11 @@ def test_level_9_keeps_its_rules():
     for _ in range(3):
         shop.report(numbers[0], "b")
     assert len(shop.view(numbers[0]).participants["b"].attempts) == 3
+    for number in numbers[:3]:
+        shop.send_own(c.VoteTransaction(number, {"b": "commit"}))
+        for name in "ab":
+            shop.send_own(c.AcknowledgeTransaction(number, name))
+    assert (shop.view(numbers[0]).state, shop.view(numbers[0]).shrunk) == ("finished", False)
 
 
 # The list for relays.

@@ -173,3 +173,12 @@ async def test_retries_that_succeed_overtake_queued_runs(cluster: Cluster, has_n
     assert set(map(kind_of, runs.values())) == {"step"}
     await fail(cluster, runs["u"], "u")
     assert kind_of(await cluster.claim("u")) == "queued"
+
+
+@in_cluster()
+async def test_retries_that_hang_stop_overtaking_queued_runs(cluster: Cluster) -> None:
+    await begin(cluster, "step", 6)
+    await cluster.step(await cluster.claim(), "a")
+    await cluster.begin(meta={"kind": "queued"}, queued=True)
+    kinds = [kind_of(await cluster.claim(owner)) for owner in "xyz"]
+    assert kinds == ["step", "step", "queued"]

@@ -1,7 +1,7 @@
 """The rules that keep a backlog or an outage from filling the cluster, from level 10 on.
 
 - A queued run begins exactly if its saga's unfinished queued runs weigh at most half of the free
-  space for transactions. Once 85 % of that space is used, it must be the saga's only one.
+  space for transactions.
 - Under pressure, a report of a failure leaves only the last attempt, and the one with the vote.
 - A report is rejected exactly if it is a participant's first, and there is no free space.
 
@@ -25,7 +25,6 @@ from raftcoord.machine.machine import Machine
 LIGHTEST_RUN, HEAVIEST_RUN = 4_096, 4_200
 """Bounds on the weight of a queued run of the workloads, which have no `meta`."""
 PRESSURE_PERCENT = 75
-CLOSING_PERCENT = 85
 WITHHOLDING_PERCENT = 105
 _FEATURE = "transactions"
 
@@ -79,12 +78,10 @@ class OutageModel(Model):
     def _check_window(self, entry: Entry, saga: str, space: _Space) -> None:
         reply, runs = entry.reply, len(self._windows[saga])
         text = f"{saga} has {runs} queued runs beside {space.free} free bytes, and the next is"
-        is_closed = space.used * 100 >= (space.used + space.free) * CLOSING_PERCENT
-        window = 0 if is_closed else space.free / 2
-        if isinstance(reply, TransactionAnswer) and runs * LIGHTEST_RUN > window:
+        if isinstance(reply, TransactionAnswer) and runs * LIGHTEST_RUN > space.free / 2:
             raise Violation(BUDGET, f"{text} admitted")
         is_full = isinstance(reply, LimitReached) and reply.fields["reason"] == "window"
-        if is_full and runs * HEAVIEST_RUN <= window:
+        if is_full and runs * HEAVIEST_RUN <= space.free / 2:
             raise Violation(BUDGET, f"{text} rejected")
 
     def _check_report(self, entry: Entry, report: ReportFailure, space: _Space | None) -> None:
