@@ -3,6 +3,7 @@
 import sqlite3
 import threading
 from contextlib import closing, contextmanager
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,7 +11,7 @@ from raftcoord.cli.databases.base import CannotConnect, Database
 from raftcoord.cli.databases.sqlite import SQLite
 from raftcoord.cli.worker import relays
 from raftcoord.cli.worker.stopping import Stop
-from raftcoord.client import Saga
+from raftcoord.client import Misused, Saga
 from raftcoord.contrib import sql
 from raftcoord.errors import Forbidden, LimitReached
 from raftcoord.testing.plugin import raftcoord_client, raftcoord_cluster
@@ -226,6 +227,66 @@ def test_a_full_cluster_neither_ends_a_relay_nor_counts_as_its_failure(
     relay = relays.Relay("shop", SQLite(f"/{tmp_path}/shop.db"))
     relay.run(raftcoord_client, "", stop)
     assert (len(attempts), relay.is_failing) == (3, is_failing)
+
+
+@pytest.fixture
+def attempts(raftcoord_client, tmp_path, monkeypatch):
+    """Provide a function that runs a relay on an empty outbox, with one error for each attempt."""
+
+    def run(errors, **options):
+        def follow(*_, **__):
+            if not errors:
+                stop.set()
+                return []
+            raise errors.pop(0)
+
+        monkeypatch.setattr(relays, "follow", follow)
+        stop, relay = threading.Event(), relays.Relay("shop", SQLite(f"/{path}"), **options)
+        relay.run(raftcoord_client, "", stop)
+        return relay
+
+    with closing(sqlite3.connect(path := tmp_path / "unused.db")) as connection:
+        sql.setup(connection)
+    for name in "RECONNECT", "FOLLOW_EVERY", "FAILING_AFTER", "LOG_EVERY":
+        monkeypatch.setattr(relays, name, 0)
+    return run
+
+
+def test_a_lost_connection_leaves_a_quiet_relay_quiet(attempts, monkeypatch, caplog):
+    def backlog(connection):
+        monkeypatch.setattr(sql, "backlog", original)
+        raise OSError
+
+    original = sql.backlog
+    monkeypatch.setattr(sql, "backlog", backlog)
+    assert not attempts([OSError(), Forbidden("no"), Forbidden("no")], is_quiet=True).is_failing
+    assert caplog.messages[1:] == ["the relay of shop works again"]
+
+
+@pytest.mark.parametrize("options", [{}, {"is_optional": True}, {"is_quiet": True}])
+def test_missing_rights_fail_only_a_relay_that_is_needed(attempts, monkeypatch, caplog, options):
+    monkeypatch.setattr(sql, "backlog", lambda _: 1 / 0)
+    errors = [Misused("permission denied", reason="setup")] * 3
+    if "is_quiet" in options:
+        errors.append(Forbidden("no"))
+    relay = attempts(errors, **options)
+    assert (relay.is_failing, len(caplog.records)) == ((False, 1) if options else (True, 3))
+
+
+def test_a_relay_is_failing_while_a_round_hangs(attempts, raftcoord_client, tmp_path, monkeypatch):
+    def follow(*_, **__):
+        for seconds in 59, 59, 61, 0:
+            clock.append(clock[-1] + seconds)
+            failing.append(relay.is_failing)
+            yield relays.Findings([], {})
+        stop.set()
+
+    stop, clock, failing = threading.Event(), [0], []
+    monkeypatch.setattr(relays, "follow", follow)
+    monkeypatch.setattr(relays, "time", SimpleNamespace(monotonic=lambda: clock[-1]))
+    relay = relays.Relay("shop", SQLite(f"/{tmp_path}/unused.db"))
+    relay.run(raftcoord_client, "", stop)
+    assert (failing, relay.is_failing) == ([False, False, True, False], False)
 
 
 def test_a_hanging_database_is_logged_and_gets_only_part_of_the_stop_timeout(

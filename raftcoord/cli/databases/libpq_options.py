@@ -30,6 +30,8 @@ _CHOICES: Final = {
     ),
 }
 """Values that libpq checks only when it connects, with the same kind of error as for an outage."""
+_SPACE_IN_OPTIONS: Final = re.compile(r"\+(?=-[c-])|(?<=^-c)\+|(?<=\+-c)\+")
+"""A + between the words of `options`, where the server would reject it."""
 _HOST_AND_PORT: Final = re.compile(r"([\w.-]*):([0-9]*)")
 
 
@@ -62,8 +64,10 @@ def _option(name: str, value: str, *, has_driver: bool) -> str:
     if name == "options":
         value = value.replace("=", "%3D")
     # SQLAlchemy writes a space as +. In libpq's own URLs, + stands for itself.
-    if (name == "options" or (has_driver and "password" not in name)) and "%20" not in value:
+    if has_driver and "password" not in name and "%20" not in value:
         value = value.replace("+", "%20")
+    elif name == "options":
+        value = _SPACE_IN_OPTIONS.sub("%20", value)
     return f"{name}={value}"
 
 

@@ -6,6 +6,9 @@ Another relay then takes over its rows after 10 seconds.
 Most pollers use their `db=` only for its fence, and their operator knows of no relay. So the relay
 of such a database is *quiet*: until it has seen a row or a prepared part, it warns only if it
 cannot look for them, and not of a missing rule in the cluster.
+
+An application's role may lack the relay's rights on purpose, because `--database` or another
+process relays with a role of its own. With that option, and for a poller, this gets one warning.
 """
 
 from __future__ import annotations
@@ -30,8 +33,9 @@ from raftcoord.cli.worker.stopping import Stop
 from raftcoord.client import Client, Misused, Poller, Saga, Unavailable
 from raftcoord.client.pollers import poller
 from raftcoord.client.runtime import threads
-from raftcoord.client.sagas.steps import databases_of
+from raftcoord.client.sagas.steps import databases_of, prefix_of
 from raftcoord.errors import (
+    Forbidden,
     LimitReached,
     Malformed,
     OutcomeUnknown,
@@ -47,6 +51,9 @@ LOG_EVERY: Final = 60.0
 """Seconds between two warnings about one database."""
 STALLED_AFTER: Final = 30.0
 """Seconds after which a round that has not ended is reported."""
+HUNG_AFTER: Final = 60.0
+"""Seconds after which such a round counts as a failure. A backlog takes many short rounds, and an
+outage of the cluster ends a round after the client's `retry_timeout`."""
 FAILING_AFTER: Final = 5.0
 """Seconds for which a relay must fail before the cluster's health reports it."""
 FINISH_TIMEOUT: Final = 1.0
@@ -59,6 +66,10 @@ _NO_TABLES: Final = (
 _NOT_RELAYED: Final = (
     "%s. This matters only if a round uses sql.saga or the outbox: then pass the database's address"
     f" as {OPTION} DSN"
+)
+_LACKS_RIGHTS: Final = (
+    f"the relay of %s lacks rights. This matters only if no {OPTION} or other process relays that"
+    " database: %s"
 )
 _PASSWORD: Final = re.compile(
     r"""(?<=://)[^\s:/]*:\S*(?=@)|(?<=password=)(?:'[^']*'|[^\s&"]+)""", re.IGNORECASE
@@ -122,6 +133,10 @@ class Relay:
         self._database = database
         self._is_optional = is_optional
         self._is_quiet = is_quiet
+        self._may_lack_rights = is_optional or is_quiet
+        self._has_warned_of_rights = False
+        self._has_read_outbox = False
+        """Whether a quiet relay could do so on its current connection."""
         self._reported: set[Part] = set()
         self._active_at = math.inf
         """When the last round or attempt to connect ended; infinite while the relay is not run."""
@@ -134,7 +149,8 @@ class Relay:
     @property
     def is_failing(self) -> bool:
         """Whether it has failed or hung for long enough to need an operator."""
-        return time.monotonic() >= self._failing_since + FAILING_AFTER
+        deadline = min(self._failing_since + FAILING_AFTER, self._active_at + HUNG_AFTER)
+        return time.monotonic() >= deadline
 
     def run(self, client: Client, prefix: str, stop: threading.Event) -> None:
         """Relay until the stop, and connect again after each failure."""
@@ -142,6 +158,7 @@ class Relay:
             while True:
                 self._active_at = time.monotonic()
                 self._is_connected = False
+                self._has_read_outbox = False
                 try:
                     self._use_connection(client, prefix, stop)
                 except Exception as error:  # noqa: BLE001  # raised by any driver, or by user code
@@ -149,10 +166,7 @@ class Relay:
                         self._give_up(error)
                         return
                     if not stop.is_set():  # the stop closes the client
-                        cause = self._database.one_line(error).replace("--dsn", OPTION)
-                        failed = "failed" if self._is_connected else "cannot connect"
-                        is_own = not isinstance(error, _OF_THE_CLUSTER)
-                        self._warn(f"{failed}, and retries: {cause}", is_failure=is_own)
+                        self._report_error(error)
                 if stop.wait(FOLLOW_EVERY if self._is_quiet else RECONNECT):
                     return
         finally:
@@ -162,8 +176,8 @@ class Relay:
         """Report a round that does not end. Call it from another thread than `run`."""
         if (seconds := time.monotonic() - self._active_at) > STALLED_AFTER:
             self._warn(
-                f"has been in one round for {seconds:.0f} s: check whether the database hangs, or"
-                " has a large backlog (`raftcoord tx backlog`)",
+                f"has been in one round for {seconds:.0f} s: check whether the database hangs. If"
+                " it answers other connections, restart the worker",
                 is_failure=not self._is_connected,
             )
 
@@ -173,8 +187,7 @@ class Relay:
         with self._database.connect() as connection:
             self._is_connected = True
             if self._is_quiet:
-                self._note_success()
-                self._is_quiet = _is_unused(connection)
+                self._read_outbox(connection)
             elif not self._has_checked_tables and recovery.lacks_tables(connection):
                 _log.warning(_NO_TABLES, self.label)
             self._has_checked_tables = True
@@ -191,6 +204,38 @@ class Relay:
                 if stop.is_set():
                     return
 
+    def _read_outbox(self, connection: Any) -> None:
+        """End the quiet if the outbox has a row. Raises if the connection has no recovery."""
+        from raftcoord.contrib.sql import backlog
+
+        try:
+            self._is_quiet = not any(backlog(connection))
+        except Exception as error:
+            if _is_unsuitable(error):
+                raise
+            return  # the recovery may need fewer rights, and otherwise reports the error
+        self._has_read_outbox = True
+        self._note_success()
+
+    def _report_error(self, error: Exception) -> None:
+        cause = self._database.one_line(error).replace("--dsn", OPTION)
+        lacks_rule = self._is_quiet and isinstance(error, Forbidden)
+        lacks_grant = isinstance(error, Misused) and error.fields.get("reason") == "setup"
+        if self._is_quiet and self._has_read_outbox:
+            _log.debug("the relay of %s failed, and retries: %s", self.label, printable(cause))
+        elif self._may_lack_rights and (lacks_rule or lacks_grant):
+            self._failing_since = math.inf
+            self._warn_of_rights(cause)
+        else:
+            failed = "failed" if self._is_connected else "cannot connect"
+            is_own = not isinstance(error, _OF_THE_CLUSTER)
+            self._warn(f"{failed}, and retries: {cause}", is_failure=is_own)
+
+    def _warn_of_rights(self, cause: str) -> None:
+        if not self._has_warned_of_rights:
+            self._has_warned_of_rights = True
+            _log.warning(_LACKS_RIGHTS, self.label, printable(cause))
+
     def _report(self, findings: Findings) -> None:
         if findings.parts or findings.refusal is not None:
             self._is_quiet = False
@@ -201,7 +246,11 @@ class Relay:
             self._note_success()
         else:
             self._failing_since = math.inf  # the outbox is delivered, and most have no parts
-            self._warn(f"cannot finish prepared parts: {findings.refusal}", is_outage=False)
+            text = f"cannot finish prepared parts: {findings.refusal}"
+            if self._may_lack_rights:
+                self._warn_of_rights(text)
+            else:
+                self._warn(text, is_outage=False)
 
     def _note_success(self) -> None:
         self._failing_since = math.inf
@@ -217,9 +266,6 @@ class Relay:
             is_outage: its end is logged too.
             is_failure: it counts towards `is_failing`.
         """
-        if self._is_quiet and self._is_connected:
-            _log.debug("the relay of %s %s", self.label, printable(text))
-            return
         if is_failure:
             self._failing_since = min(self._failing_since, time.monotonic())
         if time.monotonic() >= self._warned_at + LOG_EVERY:
@@ -239,18 +285,6 @@ class Relay:
         else:
             self._failing_since = -math.inf
             _log.error("%s is not relayed, because %s: %s", self.label, error, _REMEDY)
-
-
-def _is_unused(connection: Any) -> bool:
-    """Return whether the outbox is known to be empty. Raises if the connection has no recovery."""
-    from raftcoord.contrib.sql import backlog
-
-    try:
-        return not any(backlog(connection))
-    except Exception as error:
-        if _is_unsuitable(error):
-            raise
-        return False  # the recovery may need fewer rights, and otherwise reports the error
 
 
 def _is_unsuitable(error: Exception) -> bool:
@@ -298,15 +332,16 @@ def declared_by(sagas: Mapping[Saga, str], loop: StepsLoop, *, has_dsns: bool) -
         UsageError: a `db=` cannot be relayed.
     """
     relays = []
-    for db, name in {db: name for saga, name in sagas.items() for db in databases_of(saga)}.items():
+    for db, saga in {db: each for each in sagas for db in databases_of(each)}.items():
         try:
             db.check_relay()
         except Misused as error:
             if not has_dsns:
-                raise click.UsageError(f"{name}: {error.detail}; {_REMEDY}") from None
+                raise click.UsageError(f"{sagas[saga]}: {error.detail}; {_REMEDY}") from None
             _log.warning("%s; check that a %s names it", error.detail, OPTION)
         else:
-            relays.append(Relay(str(db), _Declared(db, loop), is_optional=has_dsns))
+            label = f"{db} ({prefix_of(saga)})"
+            relays.append(Relay(label, _Declared(db, loop), is_optional=has_dsns))
     return relays
 
 
@@ -314,16 +349,19 @@ def of_pollers(
     pollers: Iterable[Poller], loop: StepsLoop, *, beside: Iterable[Saga]
 ) -> list[Relay]:
     """Return a quiet relay for each `db=` that can be relayed, unless a saga has it too."""
-    of_sagas = {db for saga in beside for db in databases_of(saga)}
-    databases: list[Any] = [db for each in pollers for db in poller.databases_of(each)]
+    of_sagas: set[object] = {db for saga in beside for db in databases_of(saga)}
+    databases: dict[Any, Poller] = {
+        db: each for each in pollers for db in poller.databases_of(each) if db not in of_sagas
+    }
     relays = []
-    for db in dict.fromkeys(db for db in databases if db not in of_sagas):
+    for db, user in databases.items():
         try:
             db.check_relay()
         except Misused as error:
             _log.warning(_NOT_RELAYED, error.detail)
         else:
-            relays.append(Relay(str(db), _Declared(db, loop), is_quiet=True))
+            label = f"{db} (poller {poller.name_of(user)})"
+            relays.append(Relay(label, _Declared(db, loop), is_quiet=True))
     return relays
 
 

@@ -93,14 +93,14 @@ class Probation:
     def _note_death(self, announced: list[int], suspects: Mapping[int, Suspicion]) -> None:
         self._doubted.update(each for each in range(PARTITIONS) if not self._schedule.owns(each))
         share = jitter.uniform(0.5, 1.0)  # one for all keys, which then make one group of a record
-        # Many killers would otherwise take turns, each within its own delay.
-        self._killers_due = time() + share * self._delay(KILLER)
         died = time()
         struck = {}
         for each in announced:
             strikes = suspects[each].strikes + 1 if each in suspects else 1
             due = math.floor(died + share * self._delay(strikes))
             struck[each] = Suspicion(strikes=strikes, due=due)
+            if strikes >= KILLER:  # many would otherwise take turns, each within its own delay
+                self._killers_due = died + share * self._delay(KILLER)
         self._copy(struck)
 
     def _delay(self, strikes: int) -> float:
@@ -139,8 +139,9 @@ class Probation:
         running = [hold for hold in self._announced if hold.is_open]
         admitted = self._choose(running)
         ended = [hold for hold in self._struck if not hold.is_open]
-        # The end of a round without a strike is worth no write of its own.
-        if admitted or ended or not running:
+        # The end of a round without a strike is worth no write of its own, except among the last
+        # few: one that hangs would keep the others announced.
+        if admitted or ended or len(running) < max(self._schedule.concurrency, 2):
             self._announced = running + admitted
         for hold in ended:
             del self._struck[hold]

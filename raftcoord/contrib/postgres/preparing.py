@@ -28,11 +28,11 @@ LOCK_TIMEOUT: Final = 30.0
 """Seconds that the library's queries wait for a lock. Recovery may be queued behind a VACUUM FULL,
 which waits for a prepared part that only the next recovery can finish."""
 _POOL_ADVICE: Final = (
-    "Behind PgBouncer in transaction mode, sessions that wait for the row locks of a prepared part"
+    "Check whether the database or the network hangs, and its locks and synchronous standbys."
+    " Behind PgBouncer in transaction mode, sessions that wait for the row locks of a prepared part"
     " can take all server connections, so that the part cannot be finished: run `raftcoord tx"
     " recover` on a direct connection to end the stall, and connect `transaction` and `branch`"
-    " directly or in session mode. Otherwise check the database, its locks and its synchronous"
-    " standbys"
+    " directly or in session mode"
 )
 
 log = logging.getLogger("raftcoord.postgres")

@@ -169,6 +169,26 @@ def test_suspect_that_hangs_holds_the_others_up_only_until_its_timeout(clock):
     assert set(site.rounds) == set(range(4, 8))
 
 
+def test_unrelated_deaths_do_not_postpone_a_key_that_was_blamed(clock):
+    site = Site(clock, range(40))
+    site.killing.add(7)
+    site.run(1_000, until=site.killers)
+    site.killing.clear()
+    for _ in range(5):
+        site.run(5 * TTL)
+        site.kill()
+    assert site.rounds[7]
+
+
+def test_round_that_hangs_leaves_no_passed_key_announced(clock):
+    site = Site(clock, range(200))
+    site.hanging.add(7)
+    site.kill()
+    site.run(50)
+    site.kill()
+    assert len(site.probation.record().suspects) == 1
+
+
 def test_killer_stays_known_when_it_moves_and_its_copies_are_forgotten(clock):
     site = Site(clock, ["killer"])
     site.killing.add("killer")

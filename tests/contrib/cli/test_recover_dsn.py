@@ -151,6 +151,8 @@ def test_a_raw_user_name_may_have_a_domain() -> None:
         ("postgresql+asyncpg://db/shop?prepared_statement_cache_size=0", ""),
         ("postgres://db/shop?pgbouncer=true&sslmode=require&schema=public", "sslmode=require"),
         ("postgresql://db/shop?options=-c+search_path%3Da%2Cb", "options='-c search_path=a,b'"),
+        ("postgresql://db/shop?options=-ctimezone%3DEtc/GMT+3", "options=-ctimezone=Etc/GMT+3"),
+        ("postgresql://db/shop?options=-c+a%3DUTC+3+-c+b%3D1", "options='-c a=UTC+3 -c b=1'"),
         ("postgresql://db/shop?options=-c timezone=UTC+3", "options='-c timezone=UTC+3'"),
         (
             "postgresql+psycopg://db/shop?sslcert=my+file&password=a+b",

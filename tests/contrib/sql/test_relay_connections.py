@@ -1,13 +1,17 @@
 """The relay connects as the application does, and can do all its work on that connection."""
 
 import asyncio
-from contextlib import asynccontextmanager, closing, contextmanager
+import subprocess
+import sys
+from contextlib import asynccontextmanager, closing, contextmanager, nullcontext
 from functools import partial
 
+import asyncpg
 import psycopg
 import pytest
 from sqlalchemy import create_engine, event
 from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.orm import Session
 
 from raftcoord.client import Misused, Saga
 from raftcoord.contrib import sql
@@ -59,6 +63,91 @@ def test_relay_uses_the_hooks_of_an_engine(database, variant, hook, raftcoord_cl
     event.listen(getattr(engine, "sync_engine", engine), "connect", lambda *_: connected.append(1))
     assert_relays(database, engine, raftcoord_client)
     assert (connected, engine.pool.checkedin()) == ([1], 0)
+
+
+@through("postgres psycopg", *ON_POSTGRES)
+def test_relay_commits_the_statements_of_a_hook(database, variant, raftcoord_client):
+    def set_name(connection, record):
+        connection.cursor().execute("set application_name = 'hooked'")
+
+    engine = engine_with_hook(database, variant, "connect_args")
+    event.listen(getattr(engine, "sync_engine", engine), "connect", set_name)
+    assert_relays(database, engine, raftcoord_client)
+    with sql.Database(engine).connect_relay():
+        assert database.do("select 1 from pg_stat_activity where application_name = 'hooked'")
+
+
+@through("postgres psycopg", "postgres psycopg2")
+@pytest.mark.parametrize("kind", ["connection", "session"])
+def test_relay_connects_beside_the_engine_of_a_function(database, variant, kind, raftcoord_client):
+    def lend():
+        return engine.connect() if kind == "connection" else Session(engine)
+
+    engine = engine_with_hook(database, variant, "connect_args")
+    assert_relays(database, lend, raftcoord_client)
+    with sql.Database(lend).connect_relay():
+        assert engine.pool.checkedout() == 0
+    engine.dispose()
+
+
+@on("postgres")
+def test_relay_connects_beside_the_pool_of_a_function(database, raftcoord_client):
+    with packages.load("psycopg_pool").ConnectionPool(database.url(), min_size=1) as pool:
+        with sql.Database(partial(pool.connection)).connect_relay() as connection:
+            with pool.connection() as lent:
+                assert lent is not connection
+            assert sql.recover(raftcoord_client, connection) == []
+
+
+@on("postgres")
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_relay_keeps_a_lent_connection_unless_it_is_of_psycopg2(database, driver, raftcoord_client):
+    connect = partial(database._connect, driver, autocommit=False)
+    assert_relays(database, connect, raftcoord_client)
+    with closing(connect()) as shared:
+        with pytest.raises(Misused, match="lends") if driver == "psycopg2" else nullcontext():
+            with sql.Database(lambda: nullcontext(shared)).connect_relay() as connection:
+                assert connection is shared
+
+
+@on("postgres")
+def test_relay_runs_the_setup_of_a_pool_of_asyncpg(database):
+    async def setup(connection):
+        prepared.append(await connection.fetchval("select pg_backend_pid()"))
+
+    async def main():
+        async def lend():
+            return pool.acquire()
+
+        def connect(loop):
+            with sql.Database(lend).connect_relay(loop):
+                pass
+
+        async with asyncpg.create_pool(database.url(), min_size=0, setup=setup) as pool:
+            await asyncio.to_thread(connect, asyncio.get_running_loop())
+
+    prepared = []
+    asyncio.run(main())
+    assert len(set(prepared)) == 2
+
+
+EXITING = """
+import atexit
+class Pool:
+    closed = True
+    def close(self, timeout): print("closed")
+atexit.register(print, "flushed")
+{wrap}
+from raftcoord.contrib.sql.connecting import opened_pools
+opened_pools.adopt(pool := Pool())
+"""
+WRAP = "atexit.register = lambda *given, register=atexit.register: register(*given)"
+
+
+@pytest.mark.parametrize(("wrap", "order"), [("", "flushed closed"), (WRAP, "closed flushed")])
+def test_an_opened_pool_is_closed_after_the_exit_functions_if_possible(wrap, order):
+    output = subprocess.check_output([sys.executable, "-c", EXITING.format(wrap=wrap)], text=True)
+    assert output.split() == order.split()
 
 
 @through("postgres psycopg", "postgres psycopg_async")

@@ -207,4 +207,5 @@ def test_a_database_that_a_saga_shares_has_one_relay_which_warns(start):
     hook = "order.on_commit(lambda message, db: None, name='ship', db=database)\n"
     worker = start(SQLITE, PLAIN + hook, "app:order")
     worker.expect("has no outbox yet")
-    assert worker.log().splitlines()[1] == "raftcoord: the worker relays the database of a lambda"
+    relayed = "the database of a lambda (steps/order/)"
+    assert worker.log().splitlines()[1] == f"raftcoord: the worker relays {relayed}"

@@ -43,6 +43,7 @@ def engine(given: Any) -> Iterator[Any]:
     try:
         with closing(own.connect()) as pooled:
             try:
+                pooled.commit()  # a hook's `set` began a transaction, and a rollback would undo it
                 yield pooled.driver_connection
             finally:
                 pooled.invalidate()  # a rollback would log the error of a lost connection
@@ -58,6 +59,7 @@ async def async_engine(given: Any) -> AsyncIterator[Any]:
     try:
         async with own.connect() as connection:
             try:
+                await connection.run_sync(lambda inner: inner.connection.commit())
                 yield (await connection.get_raw_connection()).driver_connection
             finally:
                 await connection.invalidate()
@@ -84,6 +86,8 @@ async def asyncpg_pool(pool: Any) -> AsyncIterator[Any]:
     """Yield a connection like those of a pool of asyncpg."""
     connection = await pool._get_new_connection()
     try:
+        if pool._setup is not None:
+            await pool._setup(connection)
         yield connection
     finally:
         connection.terminate()

@@ -7,11 +7,16 @@ threads. A pool cannot be opened twice, so it stays open until its process or ev
 from __future__ import annotations
 
 import asyncio
-import atexit
 import inspect
 import os
 from typing import Any, Final
 from weakref import WeakKeyDictionary
+
+from raftcoord import _exit_calls
+from raftcoord.client.runtime.interpreter.last_exit import (
+    call_after_exit_functions,
+    is_last_call_due,
+)
 
 CLOSE_TIMEOUT: Final = 1.0
 """Seconds to wait for a pool's threads or tasks, which may be connecting to a dead host."""
@@ -36,8 +41,16 @@ async def close_in_loop() -> None:
         await pool.close(CLOSE_TIMEOUT)
 
 
-# Handlers run in reverse order, so those that the application adds later can still use the pool.
-@atexit.register
 def _close_at_exit() -> None:
     for pool in _opened_in(os.getpid()):  # a forked child must not end its parent's connections
         pool.close(CLOSE_TIMEOUT)
+
+
+def _close_unless_postponed() -> None:
+    if not is_last_call_due():
+        _close_at_exit()
+
+
+# The application's exit functions may use the pool, whenever it has registered them.
+call_after_exit_functions(_close_at_exit)
+_exit_calls.callback(_close_unless_postponed)
