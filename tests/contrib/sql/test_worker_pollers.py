@@ -19,13 +19,15 @@ import atexit, os, sqlite3
 
 @atexit.register
 def report():
-    for pool in noted:
-        print('closed:', pool.closed)
-        if not pool.closed:
-            pool.close()
+    for pool, was_open in noted:
+        print('closed' if pool.closed else 'usable')
+        close = pool.close
+        if was_open:
+            close()
+        pool.close = lambda timeout: (close(timeout), print('closed'))
 
 def noting(pool):
-    noted.append(pool)
+    noted.append((pool, not pool.closed))
     return pool
 
 noted = []
@@ -149,19 +151,19 @@ def test_a_database_that_is_not_relayed_gets_a_warning(database, start, source, 
 
 @on("postgres")
 @pytest.mark.parametrize(
-    ("source", "functions", "is_closed"),
+    ("source", "functions", "states"),
     [
-        ("noting(ConnectionPool(DSN, open=False))", PLAIN, True),
-        ("noting(ConnectionPool(DSN, open=True))", PLAIN, False),
-        ("noting(AsyncConnectionPool(DSN, open=False))", ASYNC_PSYCOPG, True),
+        ("noting(ConnectionPool(DSN, open=False))", PLAIN, ["usable", "closed"]),
+        ("noting(ConnectionPool(DSN, open=True))", PLAIN, ["usable"]),
+        ("noting(AsyncConnectionPool(DSN, open=False))", ASYNC_PSYCOPG, ["closed"]),
     ],
     ids=["unopened", "open", "asynchronous"],
 )
 def test_the_worker_closes_only_the_pools_that_it_has_opened(
-    database, start, source, functions, is_closed
+    database, start, source, functions, states
 ):
     log = log_after_some_rounds(start(source, functions), database)
-    assert log == [*CLEAN_LOG, f"closed: {is_closed}"]
+    assert log == [*CLEAN_LOG, *states]
 
 
 @pytest.fixture
