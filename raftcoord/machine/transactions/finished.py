@@ -11,7 +11,7 @@ from hashlib import blake2b
 from itertools import islice
 from typing import Any, Final
 
-from msgspec import Raw, msgpack
+from msgspec import Raw, Struct, msgpack
 from msgspec.structs import asdict, replace
 
 from raftcoord.commands import (
@@ -34,11 +34,12 @@ from raftcoord.machine.transactions.options import public
 from raftcoord.machine.transactions.owners import ACCOUNT
 from raftcoord.machine.transactions.records import Named, Participant, Progress, Transaction
 from raftcoord.machine.transactions.remembered import Remembered, RememberedKeys
+from raftcoord.shared.saga_keys import saga_prefix
 
 ROW_BYTES: Final = 190
 """Bytes charged for a row's objects and index entries, including those of a key."""
 EXAMINED_AT_ONCE: Final = 256
-"""Rows in one search for a prefix."""
+"""Rows in one search for results."""
 _CURSOR: Final = "shrink-cursor"
 
 
@@ -68,6 +69,13 @@ class Details(Record, frozen=True):
     def bare_meta(self) -> Meta | None:
         """Return the `meta` that outlasts the other details: the type of a dtm transaction."""
         return None if self.plan is None else self.record.meta
+
+
+class _Head(Struct, array_like=True):
+    """The start of `Details`, with the record left undecoded."""
+
+    record: Raw
+    progress: Progress | None
 
 
 class Request(Record, frozen=True):
@@ -112,6 +120,7 @@ class Row(Record, frozen=True):
 
 _encode: Callable[[Any], bytes] = msgpack.Encoder().encode
 _details = msgpack.Decoder(Details).decode
+_head = msgpack.Decoder(_Head).decode
 _remains = msgpack.Decoder(RefusedRemains).decode
 _row = msgpack.Decoder(Row).decode
 
@@ -264,10 +273,13 @@ class FinishedTable:
         for number in list(islice(left, count)):
             self.shrink(number)
 
-    def shrink_with_prefix(self, prefix: str, count: int) -> None:
-        """Shrink some whole transactions whose keys have a prefix.
+    def shrink_results(self, saga: str, owner: str, count: int) -> None:
+        """Shrink some transactions with results, of one `Saga` or else of one owner.
 
         No index lists them, so each call examines the next few of all, in the order of their ids.
+
+        Args:
+            saga: their `saga_prefix`; empty for sagas of web services.
         """
         assert self.whole.order is not None
         counters = self._store.counters
@@ -275,7 +287,9 @@ class FinishedTable:
         cursor = numbers[-1] if len(numbers) == EXAMINED_AT_ONCE else 0
         for number in numbers:
             row = self.whole.get(number)
-            if row is not None and (row.key or "").startswith(prefix):
+            if row is None or saga_prefix(row.key) != saga or not (saga or row.owner == owner):
+                continue
+            if (progress := _head(row.body).progress) is not None and progress.results:
                 self.shrink(number)
                 count -= 1
                 if not count:

@@ -78,10 +78,18 @@ def test_relay_commits_the_statements_of_a_hook(database, variant, raftcoord_cli
 
 
 @through("postgres psycopg", "postgres psycopg2")
-@pytest.mark.parametrize("kind", ["connection", "session"])
+@pytest.mark.parametrize("kind", ["connection", "session", "routed"])
 def test_relay_connects_beside_the_engine_of_a_function(database, variant, kind, raftcoord_client):
+    class Routed(Session):
+        def get_bind(self, *arguments, **options):
+            return engine
+
     def lend():
-        return engine.connect() if kind == "connection" else Session(engine)
+        return {
+            "connection": engine.connect,
+            "session": partial(Session, engine),
+            "routed": Routed,
+        }[kind]()
 
     engine = engine_with_hook(database, variant, "connect_args")
     assert_relays(database, lend, raftcoord_client)
@@ -104,6 +112,8 @@ def test_relay_connects_beside_the_pool_of_a_function(database, raftcoord_client
 def test_relay_keeps_a_lent_connection_unless_it_is_of_psycopg2(database, driver, raftcoord_client):
     connect = partial(database._connect, driver, autocommit=False)
     assert_relays(database, connect, raftcoord_client)
+    with sql.Database(lambda: closing(connect())).connect_relay() as connection:
+        assert sql.recover(raftcoord_client, connection) == []
     with closing(connect()) as shared:
         with pytest.raises(Misused, match="lends") if driver == "psycopg2" else nullcontext():
             with sql.Database(lambda: nullcontext(shared)).connect_relay() as connection:

@@ -269,11 +269,12 @@ def test_owner_of_many_idempotency_keys_gets_a_lock_beyond_the_budget(identity):
 
 def test_finished_runs_make_room_for_the_results_of_waiting_ones():
     shop, result = Shop(), b"1" * 16_000
-    others = [shop.begin(("a",), "steps/other/", votes={"a": "abort"}).id for _ in range(300)]
+    others = [shop.begin(("a",), "steps/other/").id for _ in range(300)]
     for number in others:
+        shop.send_own(c.VoteTransaction(number, {"a": "commit"}, {"a": b"1"}))
         shop.send_own(c.AcknowledgeTransaction(number, "a"))
     refused = shop.take(shop.begin().id)
-    shop.step(refused, "a", vote="abort")
+    shop.step(refused, "a", vote="abort", result=b"1")
     shop.step(refused, "a", decision="abort")
     numbers = [reply.id for reply in shop.fill(lambda: shop.queue(steps=("a", "b", "c")))[0]]
     assert len(numbers) * len(result) > 1.25 * MIB
@@ -289,6 +290,25 @@ def test_finished_runs_make_room_for_the_results_of_waiting_ones():
     view = shop.view(refused.id)
     assert (view.shrunk, view.participants["a"].vote) == (True, "abort")
     check_indexes(shop.machine)
+
+
+def test_sagas_of_web_services_make_room_only_among_their_owners():
+    shop, result = Shop(identity="shop"), {"a": b"1" * 4_000}
+    urls = dict.fromkeys("ab", "http://service.example/")
+
+    def finish(number, identity):
+        shop.call(c.VoteTransaction(number, {"a": "commit"}, result), identity)
+        assert shop.view(number).participants["a"].result == result["a"]
+        assert shop.call(c.VoteTransaction(number, {"b": "commit"}), identity).state == "finished"
+
+    begin = c.BeginTransaction(("a", "b"), TIMEOUT, "auto", callbacks=urls, ask="in_order")
+    foreign = shop.call(begin, "other").id
+    finish(foreign, "other")
+    plain = shop.begin(("a",), "plain/", ask=None, votes={"a": "abort"}).id
+    for reply in shop.fill(lambda: shop.send_own(begin))[0]:
+        finish(reply.id, "shop")
+    assert shop.machine.budget.used < 1.05 * MIB
+    assert (shop.view(foreign).shrunk, shop.view(plain).shrunk) == (False, False)
 
 
 def test_level_9_keeps_its_rules():
