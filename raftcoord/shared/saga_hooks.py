@@ -12,6 +12,8 @@ from typing import Final
 
 ON_COMMIT: Final = "(on_commit) "
 ON_ABORT: Final = "(on_abort) "
+GATE: Final = "(commit)"
+"""The last step of a run that has a row. It closes that row to cancels."""
 _MARKS: Final = {"commit": ON_COMMIT, "abort": ON_ABORT}
 
 

@@ -18,7 +18,7 @@ import pytest
 from raftcoord.client import Client, Misused, Poller, Saga, extensions
 from raftcoord.client.pollers import poller
 from raftcoord.client.sagas.functions import StepDatabase
-from raftcoord.client.sagas.steps import databases_of, needs_async_client
+from raftcoord.client.sagas.steps import databases_of, needs_async_client, work_in_test
 from raftcoord.client.work import django_requests
 from raftcoord.errors import Malformed
 from raftcoord.shared import arguments
@@ -89,7 +89,7 @@ class WorkerPass:
             others = dict.fromkeys(db for db in optional if db not in databases)
             jobs += [self._relay(db, partial(_recover_if_possible, db)) for db in others]
         for saga in sagas:
-            attempt_runs = partial(saga.work, concurrency=CONCURRENCY, once=True)
+            attempt_runs = partial(work_in_test, saga, CONCURRENCY)
             jobs.append(_Job(attempt_runs, needs_async_client(saga)))
         return jobs
 

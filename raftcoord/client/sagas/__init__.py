@@ -3,6 +3,7 @@
 - `messages`: verifies and parses the leader's requests to a participant.
 - `steps`: `Saga`, a list of Python functions.
 - `functions`: a step with its undo, and what `db=` must offer.
+- `rows`: what a worker needs of a run's row in the application's database.
 - `worker`: the calls of a `Saga` that begin, find and execute runs.
 - `beginning`: begins a run.
 - `dispatch`: waits at the cluster for due runs.

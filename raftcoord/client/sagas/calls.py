@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, NoReturn
 from raftcoord.client.runtime.callables import is_coroutine_function
 from raftcoord.client.sagas.functions import SagaStep, StepFunction, StepRefused
 from raftcoord.client.sagas.messages import Message
+from raftcoord.client.sagas.rows import RunRows
 from raftcoord.client.work import calls
 from raftcoord.client.work.adapters import Adapter, BlockingAdapter
 from raftcoord.shared.saga_hooks import is_hook
@@ -22,8 +23,10 @@ class Definition(NamedTuple):
     Attributes:
         prefix: start of the keys of the saga's runs, and of the names of their locks.
         steps: its steps and hooks, by the names of their participants.
-        ttl, attempt_timeout, around: as for `Saga`, in seconds.
+        ttl, attempt_timeout, around, settle: as for `Saga`, in seconds.
         reports_exits: whether `sys.exit` in a function is recorded as a failed attempt.
+        rows: those of the saga's `db`, if it has one.
+        settles_at_once: a second undo directly follows the first, for a test.
     """
 
     prefix: str
@@ -32,6 +35,9 @@ class Definition(NamedTuple):
     attempt_timeout: float | None
     around: Around | None = None
     reports_exits: bool = False
+    settle: float = 0.0
+    rows: RunRows | None = None
+    settles_at_once: bool = False
 
     def lock_meta(self) -> dict[str, Any] | None:
         """Return the `meta` of a run's lock, by which health reports a call that takes too long."""
@@ -45,11 +51,6 @@ def subject_of(name: str, decision: str | None) -> str:
     return f"step {name}" if decision is None else f"the undo of step {name}"
 
 
-def may_refuse(message: Message) -> bool:
-    """Return whether `StepRefused` ends the message's function. In an undo it is a failure."""
-    return message.decision is None or is_hook(message.participant)
-
-
 def call(
     adapter: Adapter, definition: Definition, message: Message, log_failure: Callable[[], None]
 ) -> Awaitable[Any]:
@@ -58,10 +59,10 @@ def call(
     Args:
         log_failure: called while a failure is handled; see `on_failure` of `work.calls.call`.
     """
-    can_refuse = may_refuse(message)
+    can_refuse = message.decision is None
     function: StepFunction = _raise_missing
     if (step := definition.steps.get(message.participant)) is not None:
-        function = step._do if can_refuse else step._undo
+        function = step._do if can_refuse or is_hook(message.participant) else step._undo
         if step._db is not None and not (
             isinstance(adapter, BlockingAdapter) or is_coroutine_function(function)
         ):

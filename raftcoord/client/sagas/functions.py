@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from raftcoord.client.runtime.callables import check_callback, display_name
 from raftcoord.client.sagas.messages import Message
+from raftcoord.client.sagas.rows import RunRows, Wait
 from raftcoord.errors import Malformed
 from raftcoord.shared import arguments
 
@@ -22,7 +23,7 @@ F = TypeVar("F", bound=Function)
 
 
 class StepRefused(Exception):
-    """Raised by a step of a `Saga` to abort it, or by a hook to end without a retry.
+    """Raised by a step of a `Saga` to abort it. In an undo or a hook, it is a failure.
 
     Args:
         result: JSON value to store as the step's result, such as the cause.
@@ -43,6 +44,15 @@ class StepDatabase(ABC):
     @abstractmethod
     def _in_thread(self, blocking: StepFunction) -> StepFunction:
         """Return a coroutine function that makes a blocking call outside the event loop."""
+
+    def _run_rows(self, *, in_loop: bool) -> RunRows:
+        """Return the rows of the runs of a `Saga` that has this database. Opens no connection.
+
+        Args:
+            in_loop: the worker has an `AsyncClient`, so a blocking source must work `_in_thread`.
+                Otherwise the coroutines run without an event loop, and must never suspend.
+        """
+        raise NotImplementedError
 
     @abstractmethod
     def check_relay(self) -> None:
@@ -67,10 +77,7 @@ class SagaStep:
     def __init__(
         self, function: Function, *, retired: bool, db: StepDatabase | None = None
     ) -> None:
-        if db is not None and not isinstance(db, StepDatabase):
-            allowed = "sql.Database(...), from raftcoord.contrib"  # type: ignore[unreachable]
-            text = f"db must be {allowed}, not a {type(db).__name__}"
-            raise arguments.WrongType(text, field="db", allowed=allowed)
+        check_database(db)
         if isinstance(function, SagaStep) and function._db is not None:
             if db is None:
                 raise _needs_database(function, field="db")
@@ -106,6 +113,22 @@ class SagaStep:
 
     def _has_undo(self) -> bool:
         return self._undo is not _no_undo
+
+
+class RowStep(SagaStep):
+    """A participant for which a worker uses only the run's row: a wait, or a hidden one."""
+
+    def __init__(self, wait: Wait | None = None, *, retired: bool = False) -> None:
+        super().__init__(_no_undo, retired=retired)
+        self.wait = wait
+
+
+def check_database(db: object) -> None:
+    """Raise WrongType unless a value suits `db=`."""
+    if db is not None and not isinstance(db, StepDatabase):
+        allowed = "sql.Database(...), from raftcoord.contrib"
+        text = f"db must be {allowed}, not a {type(db).__name__}"
+        raise arguments.WrongType(text, field="db", allowed=allowed)
 
 
 def _needs_database(step: SagaStep, *, field: str) -> Malformed:
