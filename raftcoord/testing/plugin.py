@@ -116,7 +116,9 @@ def raftcoord_work(
        `relay=False`, it relays only the latter. It skips a poller's `db=` that cannot be relayed.
     3. attempts each unfinished run once, one at a time, also one that a round has just started.
 
-    A round or a saga's function that fails is logged, and the next call retries it.
+    A round or a saga's function that fails is logged, and the next call retries it. A second undo
+    directly follows the first. A run stays at a wait until a call after its signal or cancel. To
+    let a wait time out, pass its timeout to `raftcoord_cluster.advance` between two calls.
 
     With `raftcoord_one_cluster`, it first forgets the runs of these sagas that earlier tests have
     left unfinished. It does relay the rows that earlier tests have left in an outbox.

@@ -9,6 +9,8 @@
 - `dispatch`: waits at the cluster for due runs.
 - `claims`: a run's lock, and the reports of its functions.
 - `attempts`: calls the functions of one locked run, as the node names them.
+- `row_calls`: calls a run's row before each of its functions.
+- `second_undos`: which undos are repeated once their step has settled.
 - `calls`: one call of a function, inside `around` and its time limits.
 - `backoff`: the delay after a failure that could not be reported.
 - `previous_release`: continues a run at a node of 0.8.0, which names no functions.

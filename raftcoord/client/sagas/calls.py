@@ -6,9 +6,9 @@ from contextlib import AbstractContextManager
 from typing import Any, NamedTuple, NoReturn
 
 from raftcoord.client.runtime.callables import is_coroutine_function
-from raftcoord.client.sagas.functions import SagaStep, StepFunction, StepRefused
+from raftcoord.client.sagas.functions import RowStep, SagaStep, StepFunction, StepRefused
 from raftcoord.client.sagas.messages import Message
-from raftcoord.client.sagas.rows import RunRows
+from raftcoord.client.sagas.rows import RunRows, Wait
 from raftcoord.client.work import calls
 from raftcoord.client.work.adapters import Adapter, BlockingAdapter
 from raftcoord.shared.saga_hooks import is_hook
@@ -38,6 +38,11 @@ class Definition(NamedTuple):
     settle: float = 0.0
     rows: RunRows | None = None
     settles_at_once: bool = False
+
+    def wait_of(self, name: str) -> Wait | None:
+        """Return the arguments of a participant that is a wait."""
+        step = self.steps.get(name)
+        return step.wait if isinstance(step, RowStep) else None
 
     def lock_meta(self) -> dict[str, Any] | None:
         """Return the `meta` of a run's lock, by which health reports a call that takes too long."""

@@ -36,12 +36,14 @@ class Message(msgspec.Struct, frozen=True):
         participant: name of the participant that the request is for.
         decision: None to do or reserve the work, `"commit"` to confirm it, `"abort"` to undo it.
         vote: the participant's recorded vote. If None, the work may or may not have been done.
-        reason: cause of an abort.
+        reason: cause of an abort. In a `Saga` with `db=`, also the reason of `sql.cancel`, or
+            `"timeout"` for the wait `refused_by`.
         meta: JSON object that the transaction began with.
         key: the transaction's key, if it has one.
         ask: `"in_order"` for a saga, `"at_once"` for TCC, otherwise None.
         uid: identifies the transaction even if its cluster is wiped and recreated.
-        results: the results so far, by participant.
+        results: the results so far, by participant. An undo and `on_abort` get each signal that was
+            accepted, even if the run has not reached its wait.
         dropped_results: the participants whose results could not be stored, or were rejected.
             Reading a rejected one from `results` raises Malformed.
         identity: the identity that began the transaction. None if it began without access control,

@@ -15,9 +15,9 @@ from raftcoord.client.sagas.backoff import View
 from raftcoord.client.transactions import Post
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.client.transport.stream import Response
-from raftcoord.errors import Malformed
+from raftcoord.errors import Malformed, UpgradeUnfinished
 from raftcoord.shared.results import Call
-from raftcoord.shared.saga_hooks import is_hook_of
+from raftcoord.shared.saga_hooks import GATE, is_hook_of
 
 _log = logging.getLogger("raftcoord.sagas")
 
@@ -27,15 +27,30 @@ def is_unknown(error: Malformed, *names: str) -> bool:
     return error.fields.get("field") in names
 
 
+def lacks_pauses(error: Malformed | UpgradeUnfinished) -> bool:
+    """Return whether a pause was rejected because some node is of 0.8.0."""
+    return isinstance(error, UpgradeUnfinished) or is_unknown(error, "pause")
+
+
 async def post_with(
     new_fields: dict[str, Any], post: Post, connection: ClusterConnection, body: dict[str, Any]
 ) -> Response:
-    """Send a begin with fields that a node of 0.8.0 rejects. If it does, repeat it without them."""
+    """Send a begin with fields that a node of 0.8.0 rejects. If it does, repeat it without them.
+
+    Raises UpgradeUnfinished for a run with a row. That node would accept it, and hand it to workers
+    that ignore the row.
+    """
+    has_row = GATE in body["participants"]
+    if has_row:
+        new_fields = {"queued": False, **new_fields}
     try:
         return await post(connection, body | new_fields)
     except Malformed as error:
         if not is_unknown(error, *new_fields):
             raise
+        if has_row:
+            text = "a node of 0.8.0 cannot begin the run of a Saga with db=: upgrade all nodes"
+            raise UpgradeUnfinished(text) from error
     return await post(connection, body)
 
 

@@ -66,8 +66,8 @@ class Step:
         self._request = "undo" if message.decision == "abort" else "do"
         if message.decision == "commit" and message.ask is not None:
             self._request = "confirm"
-        self._may_refuse = message.decision is None or is_hook(message.participant)
-        if self._may_refuse:  # a hook follows a decision, but does new work
+        self._may_refuse = message.decision is None
+        if is_hook(message.participant):  # a hook follows a decision, but does new work
             self._request = "do"
         self._is_undo_of_nothing = (self._request, state) == ("undo", "new")
         name = f"step {message.participant} of transaction {message.transaction}"
@@ -99,10 +99,10 @@ class Step:
         Args:
             result: JSON value that explains the refusal.
 
-        Raises Misused for an undo, a confirmation or a reliable message, and after the block.
+        Raises Misused for an undo, a hook, a confirmation or a message, and after the block.
         """
         if not self._may_refuse:
-            text = "an undo, a confirmation or a reliable message cannot be refused"
+            text = "an undo, a hook, a confirmation or a reliable message cannot be refused"
             raise Misused(f"{text}: raise an exception to have it retried", reason="step")
         if self.do:
             refusals.report(self.message, result)
