@@ -340,9 +340,11 @@ class ReportFailure(Command, frozen=True, tag="transaction.failure"):
 
     Args:
         decision: the decision that it tried to apply; None if it tried to vote.
+        pause: milliseconds after which this function of a run is due again. Unless it is 0, the
+            attempt has not failed, and `report` is ignored; see `machine.transactions.pauses`.
 
-    Errors: unknown-transaction, forgotten, unknown-participant, and limit-reached for a
-    participant's first report if transactions have no free space.
+    Errors: unknown-transaction, forgotten, unknown-participant, malformed, and limit-reached for a
+    participant's first failure if transactions have no free space.
     """
 
     essential: ClassVar[bool] = True
@@ -350,6 +352,7 @@ class ReportFailure(Command, frozen=True, tag="transaction.failure"):
     participant: str
     report: AttemptReport
     decision: Vote | None = None
+    pause: int = 0
 
     def needs(self) -> Iterable[Need]:
         return (transaction_need("write", self.id),)
@@ -510,6 +513,7 @@ _SENTENCES: refusals.Sentences = {
     "malformed:no-votes": "at least one vote is needed",
     "malformed:option-seconds": "{field} must be 1 ms to {limit} s",
     "malformed:participants": "participants must list 1 to 64 distinct names",
+    "malformed:pause": "transaction {id} is no run of a Saga, so it cannot pause; omit pause",
     "malformed:result": "a result may have at most {limit} bytes as JSON",
     "malformed:result-without-ask": "only a transaction with ask keeps results; omit result",
     "malformed:retention": "retention must be 1 ms to 30 days",

@@ -203,6 +203,8 @@ class ParticipantState(TypedDict):
         result_dropped: it had a result, which could not be stored.
         attempts: its latest 8 attempts, oldest first.
         failure: its reported failures in a saga or TCC transaction, until it succeeds.
+        pause: seconds until a `Saga`'s wait, or its second undo, is due. It stays 0 from then
+            until the participant's vote, the decision, or its acknowledgement.
     """
 
     vote: Literal["commit", "abort"] | None
@@ -212,6 +214,7 @@ class ParticipantState(TypedDict):
     result_dropped: NotRequired[bool]
     attempts: NotRequired[list[Attempt]]
     failure: NotRequired[FailureState]
+    pause: NotRequired[float]
 
 
 class Call(TypedDict):
@@ -219,7 +222,7 @@ class Call(TypedDict):
 
     Attributes:
         participant: the name of the step or hook.
-        due_in: seconds until its backoff ends; 0 if the holder of the run's lock may call it now.
+        due_in: seconds until its backoff or pause ends; 0 if the lock's holder may call it now.
         last: true if its success finishes the run.
     """
 

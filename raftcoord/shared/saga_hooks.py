@@ -5,6 +5,9 @@ votes commit, and acknowledges its own decision only after its function has run.
 first participant, because the cluster itself acknowledges an abort for the participants that a run
 has not reached.
 
+`GATE` is the hidden last step of a run that has a row in its application's database. Only a worker
+that names it may claim such a run: any other would undo the run while its row accepts signals.
+
 The state machine uses these rules from feature level 9 on, so a change needs a new level.
 """
 
@@ -12,6 +15,7 @@ from typing import Final
 
 ON_COMMIT: Final = "(on_commit) "
 ON_ABORT: Final = "(on_abort) "
+GATE: Final = "(commit)"
 _MARKS: Final = {"commit": ON_COMMIT, "abort": ON_ABORT}
 
 

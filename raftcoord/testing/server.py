@@ -51,7 +51,7 @@ class InMemoryServer:
         self.notifier: DecisionNotifier | None = None
         self.port = 0
         self.http_server: HttpServer
-        self._failed_at: dict[tuple[int, str, Failure], float] = {}
+        self._reported_at: dict[tuple[int, str, Failure | int], float] = {}
 
     def open(
         self, *, simple_protocol: bool = True, connections: int = 1_000, fast_path: bool = True
@@ -102,10 +102,10 @@ class InMemoryServer:
         if self.notifier is not None:
             self.notifier.leader_changed()
 
-    def _real_age(self, number: int, name: str, failure: Failure) -> int:
-        """Return the milliseconds since a failure was first seen, so that its backoff ends."""
+    def _real_age(self, number: int, name: str, report: Failure | int) -> int:
+        """Return the milliseconds since a failure or pause was first seen, so that it ends."""
         now = clock.now()  # unlike the event loop's clock, this one runs on under freezegun
-        return round(1000 * (now - self._failed_at.setdefault((number, name, failure), now)))
+        return round(1000 * (now - self._reported_at.setdefault((number, name, report), now)))
 
     def _applied(self, revision: int, applied: Applied) -> None:
         self.gateway.on_applied(revision, applied)

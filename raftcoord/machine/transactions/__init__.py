@@ -2,6 +2,7 @@
 
 - `transactions`, `reads`, `errors`: commands and reads.
 - `reports`, `attempts`: failed attempts, and the history of all.
+- `pauses`: functions of runs that are due later without having failed.
 - `runs`: claims and steps of the runs of a `Saga`.
 - `windows`: the limit on the runs that relays begin for one saga.
 - `listing`, `views`: transactions as shown to callers.

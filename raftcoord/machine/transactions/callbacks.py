@@ -14,6 +14,7 @@ from raftcoord.commands import STEP_DETAILS, CallbackNote, TransactionBounds
 from raftcoord.machine.store.tables import Record, Store, Table
 from raftcoord.machine.transactions.failures import Failures
 from raftcoord.machine.transactions.owners import Owners
+from raftcoord.machine.transactions.pauses import Pauses
 
 
 class Callback(Record, frozen=True):
@@ -36,6 +37,8 @@ class Callbacks:
     Attributes:
         failures: those of the participants without a callback. `drop`, `reset` and `retry` apply to
             both tables.
+        pauses: `drop` and `reset` apply to these too. A retry ends no pause: one that is meant for
+            a failing undo must not hasten the second undo of a later step.
     """
 
     def __init__(self, store: Store, owners: Owners) -> None:
@@ -49,6 +52,7 @@ class Callbacks:
             cost=owners.participant_cost(220),
         )
         self.failures = Failures(store, owners)
+        self.pauses = Pauses(store, owners)
 
     def pending(self, number: int, names: list[str]) -> dict[str, Callback]:
         """Return the callbacks of those participants that have one, in the given order."""
@@ -63,12 +67,16 @@ class Callbacks:
     def drop(self, number: int, names: list[str]) -> None:
         """Delete the callbacks of these participants."""
         self.failures.drop(number, names)
+        if self.pauses.table.rows:
+            self.pauses.drop(number, names)
         for name in self.pending(number, names):
             self._store.delete(self.table, (number, name))
 
     def reset(self, number: int, names: list[str]) -> None:
         """Clear the failures of these participants, whose votes are no longer requested."""
         self.failures.drop(number, names)
+        if self.pauses.table.rows:
+            self.pauses.drop(number, names)
         for name, callback in self.pending(number, names).items():
             if callback.attempts or (callback.error and self._store.level >= STEP_DETAILS):
                 self._store.put(self.table, (number, name), Callback(callback.url))

@@ -2,7 +2,8 @@
 
 "transaction.progress" means that a tracked transaction has advanced. The data of
 "transaction.retry" is the participant to which the leader must send the pending request now.
-"transaction.due" means that a worker may claim a run now; it has no data.
+"transaction.due" means that a worker may claim a run now; it has no data. Neither has
+"transaction.resumed", which means that a vote or a decision has ended the wait of a run.
 """
 
 from typing import Any
@@ -12,7 +13,7 @@ from raftcoord.machine.events import Collection, TransactionEvent
 from raftcoord.machine.transactions.records import Transaction, name_of
 
 TRANSACTIONS = Collection("transactions", has_names=False)
-TRANSACTIONS.hides("transaction.retry", "transaction.due")
+TRANSACTIONS.hides("transaction.retry", "transaction.due", "transaction.resumed")
 
 
 def event_of(record: Transaction, level: int) -> TransactionEvent:

@@ -54,7 +54,9 @@ class TransactionReads:
         names = details.record.names()
         callbacks = self.callbacks.pending(number, names)
         failures = self.callbacks.failures.of(number, names)
-        return view_of(number, details, callbacks, failures, self.active(number), self._store.time)
+        pauses = self.callbacks.pauses.of(number, details.record.decision)
+        active = self.active(number)
+        return view_of(number, details, callbacks, failures, pauses, active, self._store.time)
 
     def details(self, number: int) -> Details:
         """Return the details of a transaction. Raises the same errors as `get`."""

@@ -1,6 +1,7 @@
 """Stored records of transactions."""
 
 from collections.abc import Container
+from operator import attrgetter
 from typing import Final
 
 from msgspec.structs import replace
@@ -20,10 +21,12 @@ from raftcoord.commands import (
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import Malformed, UnknownParticipant
 from raftcoord.machine.store.tables import Record
+from raftcoord.shared.saga_hooks import GATE
 from raftcoord.shared.saga_keys import saga_prefix
 
 NO_DEADLINE: Final = 1 << 52
 """Deadline of a transaction without a timeout. That of a queued run is this plus its timeout."""
+_NAME: Final = attrgetter("name")
 
 
 class Participant(Record, frozen=True):
@@ -153,6 +156,10 @@ class Transaction(Record, frozen=True):
     def names(self) -> list[str]:
         """Return the names of the participants."""
         return [item.name for item in self.participants]
+
+    def has_gate(self) -> bool:
+        """Return whether `saga_hooks.GATE` is a participant."""
+        return GATE in map(_NAME, self.participants)
 
     def missing(self) -> list[str]:
         """Return the participants that have not voted."""

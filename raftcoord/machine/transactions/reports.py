@@ -3,6 +3,7 @@
 In an outage every transaction fails, and a whole history is twice as large as the rest of a run.
 Reports are therefore bounded: under pressure a history keeps only its last attempt, and without
 free space no history begins. An existing one is still updated, so that its attempts count.
+A pause adds no history, and is never rejected.
 """
 
 from raftcoord.commands import (
@@ -19,12 +20,16 @@ from raftcoord.commands import (
     TransactionBounds,
     Vote,
 )
+from raftcoord.commands.refusals import refuse
+from raftcoord.errors import Malformed
 from raftcoord.machine.resource import Resource, handles
 from raftcoord.machine.store.tables import Store
 from raftcoord.machine.transactions import errors
 from raftcoord.machine.transactions.attempts import History, attempt_of
 from raftcoord.machine.transactions.owners import ACCOUNT
+from raftcoord.machine.transactions.records import Transaction
 from raftcoord.machine.transactions.transactions import Transactions
+from raftcoord.shared.saga_keys import saga_prefix
 
 
 class Reports(Resource):
@@ -75,7 +80,7 @@ class Reports(Resource):
 
     @handles(ReportFailure)
     def report(self, command: ReportFailure, envelope: Envelope) -> TransactionAnswer:
-        """Record a failed attempt of a participant without a callback."""
+        """Record a failed attempt, or a pause, of a participant without a callback."""
         number, name, decision = command.id, command.participant, command.decision
         record = self._transactions.require(number)
         if record.is_bare:
@@ -86,14 +91,32 @@ class Reports(Resource):
         done = participant.vote is not None if decision is None else participant.acked
         if done or decision != record.decision or self._callbacks.pending(number, [name]):
             return record.answer(number)
+        if command.pause:
+            return self._pause(command, record)
         if not self._has_room(number, name):
             raise self._transactions.budget.exhausted(ACCOUNT)
+        if name in self._callbacks.pauses.of(number, decision):  # its backoff applies from now on
+            self._callbacks.pauses.put(number, name, decision, self._store.time)
         history = self._add(number, name, decision, command.report)
         if record.forget_at is None and self._transactions.progress.ask(number) is not None:
             self._callbacks.failures.record(number, name, history)
         if decision is None:
             self._limit_attempts(number, history.failed_votes)
         return self._transactions.require(number).answer(number)
+
+    def _pause(self, command: ReportFailure, record: Transaction) -> TransactionAnswer:
+        number, name, transactions = command.id, command.participant, self._transactions
+        if record.forget_at is not None:  # an operator has forgotten it
+            return record.answer(number)
+        if transactions.progress.ask(number) != "in_order" or not saga_prefix(record.key):
+            raise refuse(Malformed, field="pause", reason="pause", id=number)
+        if record.decision is not None:  # storing a timeout later would delete the pause
+            record = transactions.collected(number)
+        self._callbacks.failures.drop(number, [name])
+        self._callbacks.pauses.put(number, name, record.decision, self._store.time + command.pause)
+        transactions.stored.windows.leave(number, record)
+        transactions.emit_progress(number, record)
+        return record.answer(number)
 
     def _has_room(self, number: int, name: str) -> bool:
         """Return whether a participant has a history, or there is free space for one."""

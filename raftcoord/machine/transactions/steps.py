@@ -36,10 +36,15 @@ class Order(NamedTuple):
     urls: Mapping[str, str] | None = None
 
 
-def current_step(record: Transaction) -> str | None:
-    """Return the participant that a saga waits for, to do its step or to undo it."""
+def current_step(record: Transaction, paused: Container[str] = ()) -> str | None:
+    """Return the participant that a saga waits for, to do its step or to undo it.
+
+    Args:
+        paused: their undos come last.
+    """
     if record.decision == "abort":
-        return next((item.name for item in reversed(record.participants) if not item.acked), None)
+        pending = (item.name for item in reversed(record.participants) if not item.acked)
+        return min(pending, key=paused.__contains__, default=None)
     return next((item.name for item in record.participants if item.vote != "commit"), None)
 
 

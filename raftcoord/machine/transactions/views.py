@@ -70,6 +70,7 @@ class ParticipantView(Struct, frozen=True, gc=False):
     Args:
         result: JSON or `DROPPED_RESULT`.
         attempts: the latest `TransactionBounds.KEPT_ATTEMPTS`, oldest first.
+        pause: milliseconds until its pause ends; None if it has not paused.
     """
 
     vote: Vote | None
@@ -78,6 +79,7 @@ class ParticipantView(Struct, frozen=True, gc=False):
     result: bytes | None = None
     attempts: tuple[AttemptView, ...] = ()
     failure: FailureView | None = None
+    pause: int | None = None
 
 
 class TransactionView(Struct, frozen=True, gc=False):
@@ -123,6 +125,7 @@ def view_of(
     details: Details,
     callbacks: Mapping[str, Callback],
     failures: Mapping[str, Failure],
+    pauses: Mapping[str, int],
     active: list[str],
     time: int,
 ) -> TransactionView:
@@ -158,6 +161,7 @@ def view_of(
                 results.get(one.name),
                 attempts.get(one.name, ()),
                 failing.get(one.name),
+                max(pauses[one.name] - time, 0) if one.name in pauses else None,
             )
             for one in record.participants
         },
@@ -179,7 +183,7 @@ def view_of(
         ask=progress.ask,
         uid=progress.uid(number),
         age=max(time - progress.begun, 0),
-        step=steps.current_step(record) if has_step else None,
+        step=steps.current_step(record, pauses) if has_step else None,
         undoing=record.undoing,
         queued=record.is_queued,
     )
@@ -187,7 +191,7 @@ def view_of(
 
 def lost_view_of(number: int, details: Details, time: int) -> TransactionView:
     """Return the view of a transaction that was open at the backup."""
-    view = view_of(number, details, {}, {}, [], time)
+    view = view_of(number, details, {}, {}, {}, [], time)
     return replace(
         view, state="lost", reason="outcome-lost", expires_in=None, session=None, queued=False
     )

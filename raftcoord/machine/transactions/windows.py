@@ -4,7 +4,8 @@ A backlog is safe in the outbox, whereas in the cluster it takes the memory of a
 A queued begin is therefore rejected while its saga's runs weigh more than half of the free space
 for transactions. The begin itself checks that, so the limit is exact for any number of relays.
 
-A saga without such runs may always begin one, so a window delays rows but starves none.
+A saga without such runs may always begin one, so a window delays rows but starves none. A run
+leaves the window at its first pause, or else runs that wait for days would hold back all others.
 """
 
 from collections.abc import Iterator
@@ -25,7 +26,7 @@ RUN_WEIGHT: Final = 4_096
 
 
 class Windows:
-    """The weights of the unfinished runs that began queued.
+    """The weights of the unfinished runs that began queued, and have not paused.
 
     Attributes:
         table: id of a run → its weight in bytes.

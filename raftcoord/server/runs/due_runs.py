@@ -5,7 +5,8 @@ that choose the same run waste one command. A node has a queue only for the saga
 clients claim. It fills that from the table of transactions, and then follows `SagaRuns`.
 
 During a deployment, some workers lack a step. Each set of functions therefore has its own queue, in
-which a run that needs another function is due later. `lanes` chooses among a queue's due runs.
+which a run that needs another function is due later. A run with a gate is only in the queues that
+know it; see `saga_hooks`. `lanes` chooses among a queue's due runs.
 
 Delays are computed from cluster time, but pass on the event loop's clock. They thus also end in a
 `MemoryCluster`, whose cluster time stands still.
@@ -215,13 +216,17 @@ class DueRuns:
         delays = self._runs.handover_delays(number, record)
         failures = self._runs.failures(number, record)
         lane = lane_of(record, is_failing=failures > 0 or self._runs.is_fruitless(number))
+        pauses = self._runs.pauses(number)
+        has_gate = record.has_gate()
         for queue in queues:
+            if has_gate and not queue.knows_gate:
+                continue
             first, delay = first_handover(delays, record.decision, queue.steps)
             if self._machine.runs.is_closed(queue.prefix, number):
                 delay = max(delay, CLOSED_RECHECK)
             if first:
                 due = now + delay if delay else min(now, due_since)
-                queue.put(Due(due, number, first, failures, lane))
+                queue.put(Due(due, number, first, failures, lane, pauses))
                 self._serve_at(queue, due)
 
     def take(self, queue: RunQueue) -> Due | None:
@@ -240,9 +245,11 @@ class DueRuns:
         return None
 
     def is_current(self, due: Due) -> bool:
-        """Return whether no failure, which has no event, has delayed a run since it was queued."""
+        """Return whether no failure or pause has delayed a run since it was queued."""
         record = self._machine.runs.unfinished(due.number)
-        return record is not None and self._runs.failures(due.number, record) == due.failures
+        if record is None or self._runs.pauses(due.number) != due.pauses:
+            return False
+        return self._runs.failures(due.number, record) == due.failures
 
     def is_held_back(self, number: int) -> bool:
         """Return whether the cluster is too full for any process to claim a run."""
@@ -304,12 +311,13 @@ class DueRuns:
             self.waiters -= 1
             self.places.release(identity)
 
-    def announce(self, key: str, first_step: str) -> None:
+    def announce(self, key: str, first_step: str, *, has_gate: bool) -> None:
         """Let a waiting claim share the entry of a run that is about to begin."""
         is_new = self._machine.transactions.stored.keys.get(key) is None
         if self.waiters and is_new and not is_full(self._machine.budget):
             for queue in self._of(saga_prefixes(key)):
-                if queue.knows(first_step) and queue.first_time() > self.now() and queue.wake(key):
+                is_fit = queue.knows(first_step) and (queue.knows_gate or not has_gate)
+                if is_fit and queue.first_time() > self.now() and queue.wake(key):
                     return
 
     def _serve_at(self, queue: RunQueue, time: float) -> None:

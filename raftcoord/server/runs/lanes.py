@@ -62,6 +62,7 @@ class Due(Struct, frozen=True, order=True, gc=False):
         time: seconds, by `DueRuns.now`.
         step: the participant whose function is due then.
         failures: `SagaRuns.failures` when that was computed.
+        pauses: the same of `SagaRuns.pauses`.
     """
 
     time: float
@@ -69,6 +70,7 @@ class Due(Struct, frozen=True, order=True, gc=False):
     step: str
     failures: int
     lane: Lane = BEGUN
+    pauses: int = 0
 
 
 def is_at_first_step(record: Transaction) -> bool:

@@ -178,7 +178,8 @@ class SagaRuns:
         now = self._entry_time()
         if times.holders is not None:
             times.holders += 1
-        may_have_rested = times.deaths or self._machine.transactions.callbacks.failures.table.rows
+        reports = self._machine.transactions.callbacks
+        may_have_rested = times.deaths or reports.failures.table.rows or reports.pauses.table.rows
         times.due = min(self.due(number, record)[0], now) if may_have_rested else times.changed
         times.idle_holders += 1
         times.is_locked_after_decision = record.decision is not None
@@ -201,6 +202,8 @@ class SagaRuns:
             times.failures = failures
             times.idle_holders = 0
         if end.reason == "released":
+            if times.idle_holders and self._is_paused(number, record):
+                times.idle_holders = 0  # this holder had nothing to do
             if times.idle_holders:
                 options = self._machine.transactions.options(number)
                 times.rests_until = now + rest_after_release(times.idle_holders, options)
@@ -219,6 +222,11 @@ class SagaRuns:
             times.hung_for = now - began
         if times.deaths >= DELAYED_DEATHS:
             times.rests_until = now + rest_after_death(end.token, times.lease)
+
+    def _is_paused(self, number: int, record: Transaction) -> bool:
+        names = self.schedule.next_participants(number, record)
+        ends = self.schedule.pauses(number, record)
+        return bool(ends) and all(ends.get(name, 0) > self._entry_time() for name in names)
 
     def _entry_time(self) -> int:
         """Return the time of the last entry. A priority command leaves the clock behind it."""
@@ -303,6 +311,11 @@ class SagaRuns:
             return 0
         return sum(one.attempts for one in table.of(number, record.names()).values())
 
+    def pauses(self, number: int) -> int:
+        """Return a number that changes with each pause that is recorded for a run."""
+        paused = self._machine.transactions.callbacks.pauses.table.rows.get(number)
+        return 0 if paused is None else sum(paused.ends.values())
+
     def execution(self, number: int, record: Transaction, grant: Grant) -> Execution:
         """Return the step or undo that the holder of a run's lock is executing."""
         times = self._times_of(number)
@@ -326,6 +339,8 @@ class SagaRuns:
         unvoted = (one for one in record.participants if not one.vote and not is_hook(one.name))
         step = next(unvoted, None)
         if step is None or step.acked:
+            return None
+        if step.name in self.schedule.pauses(number, record):  # its first undo has ended
             return None
         has_undo_failed = self.schedule.failure(number, record, step.name) is not None
         return None if has_undo_failed else step.name
@@ -369,10 +384,10 @@ class SagaRuns:
         return {name: self.schedule.backoff(number, record, name) for name in names}
 
     def _end_of_backoff(self, number: int, record: Transaction, name: str) -> int:
-        """Return when the backoff of a step or its undo ends, by itself or by a retry; or 0."""
+        """Return when a function's pause ends, or its backoff by itself or by a retry; or 0."""
         failure = self.schedule.failure(number, record, name)
         if failure is None:
-            return 0
+            return self.schedule.pauses(number, record).get(name, 0)
         _, end = self.schedule.backoff(number, record, name)
         return min(end, self._times_of(number).retried) if failure.retry_requests else end
 

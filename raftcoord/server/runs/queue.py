@@ -9,6 +9,7 @@ from itertools import chain
 from raftcoord.machine.store.rows import clear_incrementally
 from raftcoord.machine.store.sorted_keys import SortedKeys
 from raftcoord.server.runs.lanes import NEVER_HELD, BusyWorkers, Due, Lane
+from raftcoord.shared.saga_hooks import GATE
 
 Choice = Due | str | None
 """What ends a claim's wait: a due run, the key of a run that is about to begin, or the timeout."""
@@ -18,10 +19,11 @@ class RunQueue:
     """The queue of the workers of one saga that have the same functions.
 
     Args:
-        steps: the participants that they have functions for; None for all.
+        steps: the participants that they have functions for; None for all but the gate.
         identity: the one that has its place in `DueRuns.places`.
 
     Attributes:
+        knows_gate: whether its workers may get a run with the participant `GATE`.
         busy: the runs that it has handed out, until they are finished or unlocked.
         used_at: event-loop time of its last claim.
         is_filled: whether it has the runs from before its creation.
@@ -34,6 +36,7 @@ class RunQueue:
     def __init__(self, prefix: str, steps: frozenset[str] | None, identity: str) -> None:
         self.prefix = prefix
         self.steps = steps
+        self.knows_gate = steps is not None and GATE in steps
         self.identity = identity
         self.busy = BusyWorkers()
         self.used_at = 0.0

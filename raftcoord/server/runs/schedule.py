@@ -7,13 +7,13 @@ every node, and tell the processes. Three readers share these rules:
 - The holder of a run's lock gets `Schedule.calls` with each claim, step and read.
 - A waiting worker gets the run after `Schedule.handover_delays`. That adds the reasons to keep a
   run from workers: its caller may continue it, or its last holders died or achieved nothing.
-- Health compares the time with the end of `Schedule.backoff`.
+- Health compares the time with the end of `Schedule.backoff`, or of a pause.
 
 Times are cluster times, and durations are in milliseconds unless they are called seconds.
 """
 
 import math
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Mapping
 from typing import Final
 
 from raftcoord.commands import CallbackOptions
@@ -45,12 +45,13 @@ class Schedule:
         clock_lag: `Gateway.clock_lag`.
 
     Attributes:
-        uncounted_age: takes a run's id, a participant and its failure, and returns the time since
-            that failure which cluster time omits. Only that of a `MemoryCluster` omits any.
+        uncounted_age: takes a run's id, a participant, and its failure or the end of its pause. It
+            returns the time since that report which cluster time omits. Only that of a
+            `MemoryCluster` omits any.
     """
 
     def __init__(self, machine: Machine, clock_lag: Callable[[], int]) -> None:
-        self.uncounted_age: Callable[[int, str, Failure], int] = lambda number, name, failure: 0
+        self.uncounted_age: Callable[[int, str, Failure | int], int] = lambda *report: 0
         self._machine = machine
         self._clock_lag = clock_lag
 
@@ -63,11 +64,14 @@ class Schedule:
                     return [one.name]
             return []
         pending = [one.name for one in record.participants if not one.acked]
+        paused = self.pauses(number, record)
+        if paused:  # they delay no other function, even if they have failed since
+            pending = [name for name in pending if name not in paused]
         hooks = [name for name in pending if is_hook_of(name, decision)]
         steps = [name for name in reversed(pending) if name not in hooks]
         if self._machine.transactions.options(number).undo == "in_order":
             steps = steps[:1]
-        return steps or hooks
+        return [*(steps or hooks), *paused]
 
     def calls(self, number: int, record: Transaction) -> list[Call]:
         """Return what the holder of a run's lock does next."""
@@ -110,10 +114,23 @@ class Schedule:
         # A timeout shows in the record before the failures of the step are deleted.
         return failure if failure is not None and failure.decision == record.decision else None
 
+    def pauses(self, number: int, record: Transaction) -> Mapping[str, int]:
+        """Return the participants that have paused in their next function, with the pause's end."""
+        return self._machine.transactions.callbacks.pauses.of(number, record.decision)
+
+    def pause_left(self, number: int, record: Transaction, name: str) -> int:
+        """Return the time until a function's pause ends; 0 if it has none."""
+        if (end := self.pauses(number, record).get(name)) is None:
+            return 0
+        return max(end - self._now() - self.uncounted_age(number, name, end), 0)
+
     def _wait(self, number: int, record: Transaction, name: str, grace: int) -> int:
-        """Return the time until a function's backoff, and `grace` after it, have passed."""
+        """Return the time until a function's pause, or its backoff and `grace`, have passed."""
         failure = self.failure(number, record, name)
-        if failure is None or failure.retry_requests:
+        if failure is None:
+            has_pauses = number in self._machine.transactions.callbacks.pauses.table.rows
+            return self.pause_left(number, record, name) if has_pauses else 0
+        if failure.retry_requests:
             return 0
         share = 1 - (1 - SHORTEST_BACKOFF) * _scatter(number + failure.time)
         age = self._now() - failure.time + self.uncounted_age(number, name, failure)

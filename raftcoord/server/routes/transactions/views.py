@@ -87,6 +87,8 @@ def _participant(
         view["attempts"] = [_attempt(context, attempt) for attempt in participant.attempts]
     if participant.failure is not None:
         view["failure"] = _failure(context, participant.failure, options or DEFAULTS)
+    if participant.pause is not None:
+        view["pause"] = seconds(max(participant.pause - context.gateway.clock_lag(), 0))
     return view
 
 

@@ -41,7 +41,7 @@ from raftcoord.server.routes.transactions.views import decided, may_read
 from raftcoord.shared.saga_hooks import is_hook, is_hook_of
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import Fields
-from raftcoord.validation.fields import Allowed
+from raftcoord.validation.fields import Allowed, Milliseconds
 
 _RESULT = (
     "a JSON value, with a single vote;"
@@ -87,13 +87,16 @@ class _Ack(Fields):
 
 
 class _Failure(Fields):
-    """A failed attempt.
+    """A failed attempt, or a pause.
 
     Attributes:
         participant: the name of the participant that has failed.
         error: the message that reads show among the participant's `attempts`.
         decision: the decision that it failed to apply. A failed vote counts towards
             `vote_attempts`.
+        pause: for a run of a `Saga`: the attempt has not failed, `error` is ignored, and the
+            function is due again after these seconds. A paused undo delays no other function. It
+            fails with `upgrade-unfinished` until an upgrade of the cluster has finished.
     """
 
     participant: fields.Name
@@ -101,6 +104,7 @@ class _Failure(Fields):
         str, Allowed(f"a text; the first {TransactionBounds.CALLBACK_ERROR} characters are kept")
     ]
     decision: Annotated[Vote | None, Allowed("commit, abort; null for a vote")] = None
+    pause: Annotated[Milliseconds | None, fields.seconds(1, TransactionBounds.ASK_TIMEOUT)] = None
 
 
 def vote(context: AppContext, request: Request, body: _Votes) -> VoteTransaction:
@@ -180,12 +184,13 @@ def acknowledge(context: AppContext, request: Request, body: _Ack) -> Acknowledg
 
 
 def report_failure(context: AppContext, request: Request, body: _Failure) -> ReportFailure:
-    """Record that a participant without a callback has failed to vote or to apply the decision."""
+    """Record a failed attempt, or a pause, of a participant without a callback."""
     # A hook's vote needs no code, and its failure must not use up the run's `vote_attempts`.
     if body.decision is None and is_hook(body.participant):
         raise _needs_newer_worker(body.participant)
     report = AttemptReport(text=body.error[: TransactionBounds.CALLBACK_ERROR])
-    return ReportFailure(transaction_id(request), body.participant, report, body.decision)
+    number = transaction_id(request)
+    return ReportFailure(number, body.participant, report, body.decision, pause=body.pause or 0)
 
 
 def _needs_newer_worker(hook: str) -> Malformed:
