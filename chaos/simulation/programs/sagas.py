@@ -30,7 +30,7 @@ class SagaProgram(Program):
 
     def __init__(self, user: User, number: int) -> None:
         super().__init__(user, number)
-        self.saga = Saga(SAGA, ttl=self.ttl, retry_interval=0.5, max_retry_interval=2)
+        self.saga = Saga(SAGA, ttl=self.ttl, retry_interval=0.5, max_retry_interval=2, settle=2)
         for name in PARTICIPANTS:
             self.saga.step(self._do, name=name).undo(self._undo)
         self.has_hooks = Random(f"{user.world.seed}/hooks").random() < 0.5

@@ -37,7 +37,8 @@ class RowCalls:
         parts = saga._view["participants"]
         place = list(parts).index(name)
         wait = self._definition.wait_of(name)
-        is_over = parts[name].get("pause") == 0
+        # A failed attempt also ends a pause, and can precede the timeout.
+        is_over = parts[name].get("pause") == 0 and "failure" not in parts[name]
         return await self._call(
             saga,
             name,
