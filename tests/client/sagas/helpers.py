@@ -21,7 +21,7 @@ class Order(Saga):
     def __init__(
         self, steps: str = "xbc", name: str = "an ä+order", options: Any = (), **script: list[Any]
     ) -> None:
-        super().__init__(name, timeout=10, **dict(options))
+        super().__init__(name, **{"timeout": 10, **dict(options)})
         self.calls, self.script = "", script
         for one in steps:
             self.step(self.call, name=one).undo(self.call)
