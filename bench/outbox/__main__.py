@@ -7,8 +7,12 @@ must be charged and none cancelled, and a run may cost at most 1.2 times one of 
 order must finish, and no lock of another program may fail. A run that has failed often waits up to
 five minutes for its next attempt.
 
-In both, the unfinished runs must stay within their window. The exit status is 1 if a promise is
-broken, and 2 if the benchmark cannot run.
+In both, the unfinished runs must stay within their window.
+
+`waits` needs only the nodes. It brings all orders to a wait, and then kills and restarts the leader
+and each other node. Every run must still wait, and an idle node must have no more work than before.
+
+The exit status is 1 if a promise is broken, and 2 if the benchmark cannot run.
 """
 
 from __future__ import annotations
@@ -28,6 +32,7 @@ if __name__ == "__main__":
     bootstrap.enter("runtime")
 
 from bench.folders import DATA, data_folder
+from bench.outbox import waits as waiting_runs
 from bench.outbox.bystander import taking_locks
 from bench.outbox.site import Reading, Site, site_in
 from raftcoord.local.errors import ClusterError
@@ -167,7 +172,17 @@ def outage(options: argparse.Namespace) -> list[str]:
     return watch.broken
 
 
-CASES: Final = {"backlog": (backlog, 200_000), "outage": (outage, 400_000)}
+def waits(options: argparse.Namespace) -> list[str]:
+    """Let all orders wait for a signal, and return the broken promises."""
+    with data_folder(options.data, anywhere=options.anywhere) as folder:
+        return waiting_runs.measure(folder, options.rows, PROGRESS_INTERVAL)
+
+
+CASES: Final = {
+    "backlog": (backlog, 200_000),
+    "outage": (outage, 400_000),
+    "waits": (waits, 100_000),
+}
 """Each case, and its default number of rows."""
 
 
@@ -179,7 +194,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     )
     add = parser.add_argument
     add("case", choices=CASES)
-    add("rows", type=int, nargs="?", help="orders; 200000 for a backlog, 400000 for an outage")
+    add("rows", type=int, nargs="?", help="orders (backlog 200000, outage 400000, waits 100000)")
     add("--down", type=float, default=300, help="seconds of the outage (300)")
     add("--limit", type=float, default=3_600, help="seconds for each set of orders (3600)")
     add("--budget", type=int, default=0, help="MiB of memory, so that fewer rows fill the window")

@@ -12,6 +12,7 @@ from chaos.workloads.workload import Workload
 PREFIX, OTHER_PREFIX = "a/steps/order/", "b/steps/refund/"
 STEPS = ("stock", "payment", "shipping")
 ON_ABORT, ON_COMMIT = "(on_abort) apologize", "(on_commit) mail"
+GATE = "(commit)"
 _OLDER_VERSION = [ON_ABORT, "stock", "payment"]
 """The functions of a worker that a deployment has not reached."""
 SESSION_TTLS = (2.0, 4.0, 8.0)
@@ -87,7 +88,7 @@ class Runs(Workload):
         agent, choose = self.agent, self.agent.random.choice
         participants = [
             *([ON_ABORT] if agent.chance(0.4) else ()),
-            *STEPS[: choose((1, 1, 2, 3))],
+            *self._draw_steps(),
             *([ON_COMMIT] if agent.chance(0.3) else ()),
         ]
         begun = await agent.ask(
@@ -106,6 +107,9 @@ class Runs(Workload):
             return None
         self._begun.append(number := int(begun.answer["id"]))
         return number
+
+    def _draw_steps(self) -> list[str]:
+        return list(STEPS[: self.agent.random.choice((1, 1, 2, 3))])
 
     async def _interfere(self, prefix: str, number: int) -> None:
         """Act as an operator, or claim a run that may be locked, finished or of another saga."""
@@ -227,5 +231,5 @@ def _next_participant(view: dict[str, Any]) -> str | None:
 
 def _step_after(view: dict[str, Any], name: str) -> str:
     """Return the step that follows a vote to commit, which includes the hooks after it."""
-    names = [other for other in (ON_ABORT, *STEPS) if other in view["participants"]]
+    names = [other for other in (ON_ABORT, *STEPS, GATE) if other in view["participants"]]
     return names[names.index(name) + 1]

@@ -106,6 +106,12 @@ def check_indexes(machine: Machine) -> None:
         (participant,) = [item for item in record.participants if item.name == name]
         assert not participant.acked
         assert failure.decision is not None or (record.decision, participant.vote) == (None, None)
+    for number, paused in machine.transactions.callbacks.pauses.table.rows.items():
+        record = machine.runs.unfinished(number)
+        assert record is not None
+        assert record.decision == paused.decision
+        pending = [one.name for one in record.participants if not one.acked]
+        assert paused.ends.keys() <= set(pending if record.decision else record.missing())
     locks, grants = machine.locks, machine.locks.grants
     assert copy.locks.grants._several == grants._several
     assert copy.locks.grants._tokens == grants._tokens

@@ -95,8 +95,8 @@ class Reports(Resource):
             return self._pause(command, record)
         if not self._has_room(number, name):
             raise self._transactions.budget.exhausted(ACCOUNT)
-        if name in self._callbacks.pauses.of(number, decision):  # its backoff applies from now on
-            self._callbacks.pauses.put(number, name, decision, self._store.time)
+        if decision is None:
+            self._end_pause(number, name, record)
         history = self._add(number, name, decision, command.report)
         if record.forget_at is None and self._transactions.progress.ask(number) is not None:
             self._callbacks.failures.record(number, name, history)
@@ -117,6 +117,16 @@ class Reports(Resource):
         transactions.stored.windows.leave(number, record)
         transactions.emit_progress(number, record)
         return record.answer(number)
+
+    def _end_pause(self, number: int, name: str, record: Transaction) -> None:
+        """Let a wait that has failed be retried, or it would count as failing until its deadline.
+
+        The pause of an undo must last: the failure can be a late one of the first undo.
+        """
+        pauses, now = self._callbacks.pauses, self._store.time
+        if pauses.of(number, None).get(name, 0) > now:
+            pauses.put(number, name, None, now)
+            self._transactions.emit_progress(number, record)
 
     def _has_room(self, number: int, name: str) -> bool:
         """Return whether a participant has a history, or there is free space for one."""

@@ -6,10 +6,13 @@ these notes, so all nodes know the same ages; see `machine.run_notes`.
 
 A backup has no notes, and neither has a snapshot below feature level 10. The transactions in such a
 snapshot count from its time. Those ages are lower bounds; see `TransactionAges.may_exceed`.
+
+A pause is no delay. A run has no age while it waits, and counts from the end of that wait. One
+that lacks only second undos counts from when the first of them is due.
 """
 
 from collections.abc import Callable, Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from raftcoord.machine.machine import PRIORITY_GRACE, Machine
@@ -22,6 +25,43 @@ SLACK: Final = 1_000
 """Timestamps kept in addition to those of unfinished transactions."""
 
 
+class _OpenTransactions:
+    """The oldest open transactions that do not wait.
+
+    Any number of waiting runs can precede them, so a search continues where the last one ended. Of
+    the ids that it has passed, only those in `_found` and `_resumed` can be open and not wait.
+    """
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._passed = 0
+        self._found: list[int] = []
+        self._resumed: dict[int, None] = {}
+
+    def resumed(self, number: int) -> None:
+        """Note that the wait of a run has ended."""
+        if number <= self._passed:
+            self._resumed.pop(number, None)  # to keep them in the order of their ages
+            self._resumed[number] = None
+
+    def oldest(self) -> Iterator[int]:
+        """Yield up to `SCANNED` by their begin, and as many by the end of their wait."""
+        transactions = self._machine.transactions
+        is_open = transactions.stored.lists["open"].rows
+        waiting = transactions.callbacks.pauses.table.rows
+        self._found = [one for one in self._found if one in is_open and one not in waiting]
+        self._resumed = {
+            one: None for one in self._resumed if one in is_open and one not in waiting
+        }
+        for number in transactions.after("open", self._passed):
+            if len(self._found) == SCANNED:
+                break
+            self._passed = number
+            if number not in waiting:
+                self._found.append(number)
+        return chain(self._found, islice(self._resumed, SCANNED))
+
+
 class TransactionAges:
     """This node's notes on when transactions entered their states.
 
@@ -29,7 +69,8 @@ class TransactionAges:
         clock_lag: `Gateway.clock_lag`.
 
     Attributes:
-        entered: by a transaction's id, the cluster time of its decision, or else of its begin.
+        entered: by a transaction's id, the cluster time of its decision, or else of the end of its
+            last wait, or else of its begin.
     """
 
     def __init__(self, machine: Machine, clock_lag: Callable[[], int]) -> None:
@@ -40,6 +81,7 @@ class TransactionAges:
         self._limit = SLACK
         self._timed_entry = -1
         self._entry_time = 0
+        self._open = _OpenTransactions(machine)
 
     def record(self, key: str) -> None:
         """Record that the last entry has begun or decided a transaction."""
@@ -51,11 +93,17 @@ class TransactionAges:
         if len(self.entered) > self._limit:
             self._forget()
 
+    def resumed(self, key: str) -> None:
+        """Record that the last entry has ended the wait of a run."""
+        self.record(key)
+        self._open.resumed(int(key))
+
     def snapshot_installed(self, notes: RunNotes | None) -> None:
         """Continue the snapshot's notes. Without any, let its transactions count from now."""
         self.entered = {} if notes is None else notes.entered
         self._complete_since = self._machine.clock if notes is None else notes.complete_since
         self._limit = 2 * len(self.entered) + SLACK
+        self._open = _OpenTransactions(self._machine)
 
     def longest(self, state: Selection) -> float:
         """Return the most seconds that a transaction has been in `state`, or 0 if none is."""
@@ -82,6 +130,8 @@ class TransactionAges:
         return False
 
     def _scanned(self, state: Selection) -> Iterator[int]:
+        if state == "open":
+            return self._open.oldest()
         return islice(self._machine.transactions.listed(state), SCANNED)
 
     def _age(self, number: int, state: Selection, assumed: int) -> float:
@@ -93,11 +143,20 @@ class TransactionAges:
         progress = self._machine.transactions.progress
         tracked = progress.table.get(number)
         if tracked is not None and state == "open":
-            since = tracked.begun
+            since = max(tracked.begun, self.entered.get(number, 0))
         else:
             # A delay that the caller has asked for does not count.
             since = max(self.entered.get(number, assumed), progress.delayed_until(number) or 0)
+            since = max(since, self._paused_until(number))
         return max(self._machine.clock + self._clock_lag() - since, 0) / 1000
+
+    def _paused_until(self, number: int) -> int:
+        """Return the first end of a pause, if all that a decided run lacks has paused; or 0."""
+        transactions = self._machine.transactions
+        record = transactions.table[number]
+        if not (ends := transactions.callbacks.pauses.of(number, record.decision)):
+            return 0
+        return min(ends.get(one.name, 0) for one in record.participants if not one.acked)
 
     def _forget(self) -> None:
         """Discard the timestamps of finished transactions."""

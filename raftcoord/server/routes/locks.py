@@ -37,9 +37,11 @@ from raftcoord.server.handling.encoded import Encoded
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
+from raftcoord.server.runs.names import FORGETTING
 from raftcoord.server.schemas import locks as schemas
 from raftcoord.shared import results
 from raftcoord.shared.incremental import Incremental, finish
+from raftcoord.shared.saga_keys import MARKER
 from raftcoord.validation import fields
 from raftcoord.validation.bodies import Fields
 from raftcoord.validation.fields import Allowed, Milliseconds
@@ -144,6 +146,8 @@ class _Check(Fields):
 def acquire(context: AppContext, request: Request, body: _Acquire) -> AcquireLock:
     """Acquire a lock or semaphore permits, optionally waiting in the queue."""
     require_lease(body.session, body.ttl)
+    if MARKER in request.names[0] and body.meta != FORGETTING:
+        _reject_gated_run(context, request.names[0])
     return AcquireLock(
         name=request.names[0],
         owner=body.owner,
@@ -159,6 +163,15 @@ def acquire(context: AppContext, request: Request, body: _Acquire) -> AcquireLoc
         max_hold=body.max_hold,
         reentrant=body.reentrant,
     )
+
+
+def _reject_gated_run(context: AppContext, lock: str) -> None:
+    """Keep a run with a gate from a worker of 0.8.0, which acquires a run if it may not claim."""
+    if context.machine.runs.is_gated(lock):
+        text = (
+            f"{lock} belongs to a run of a Saga with db=, so it needs a claim: upgrade the worker"
+        )
+        raise Malformed(text, field="name", allowed="no lock of such a run")
 
 
 def require_lease(session: int | None, ttl: int | None) -> None:

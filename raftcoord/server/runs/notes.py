@@ -295,6 +295,9 @@ class SagaRuns:
         """Return from when a run without a holder is due, and its step that is due first."""
         names = self.schedule.next_participants(number, record)
         ends = {name: self._end_of_backoff(number, record, name) for name in names}
+        for name, end in self.schedule.pauses(number, record).items():
+            if name in ends:
+                ends[name] = max(ends[name], end)
         step = min(ends, key=ends.__getitem__, default="")
         times = self._times_of(number)
         rested = times.rests_until if times.deaths >= DELAYED_DEATHS else 0
@@ -384,10 +387,10 @@ class SagaRuns:
         return {name: self.schedule.backoff(number, record, name) for name in names}
 
     def _end_of_backoff(self, number: int, record: Transaction, name: str) -> int:
-        """Return when a function's pause ends, or its backoff by itself or by a retry; or 0."""
+        """Return when the backoff of a step or its undo ends, by itself or by a retry; or 0."""
         failure = self.schedule.failure(number, record, name)
         if failure is None:
-            return self.schedule.pauses(number, record).get(name, 0)
+            return 0
         _, end = self.schedule.backoff(number, record, name)
         return min(end, self._times_of(number).retried) if failure.retry_requests else end
 

@@ -118,23 +118,18 @@ class Schedule:
         """Return the participants that have paused in their next function, with the pause's end."""
         return self._machine.transactions.callbacks.pauses.of(number, record.decision)
 
-    def pause_left(self, number: int, record: Transaction, name: str) -> int:
-        """Return the time until a function's pause ends; 0 if it has none."""
-        if (end := self.pauses(number, record).get(name)) is None:
-            return 0
-        return max(end - self._now() - self.uncounted_age(number, name, end), 0)
-
     def _wait(self, number: int, record: Transaction, name: str, grace: int) -> int:
-        """Return the time until a function's pause, or its backoff and `grace`, have passed."""
+        """Return the time until a function's pause, and its backoff with `grace`, have passed."""
+        left = 0
+        has_pauses = number in self._machine.transactions.callbacks.pauses.table.rows
+        if has_pauses and (end := self.pauses(number, record).get(name)) is not None:
+            left = max(end - self._now() - self.uncounted_age(number, name, end), 0)
         failure = self.failure(number, record, name)
-        if failure is None:
-            has_pauses = number in self._machine.transactions.callbacks.pauses.table.rows
-            return self.pause_left(number, record, name) if has_pauses else 0
-        if failure.retry_requests:
-            return 0
+        if failure is None or failure.retry_requests:
+            return left
         share = 1 - (1 - SHORTEST_BACKOFF) * _scatter(number + failure.time)
         age = self._now() - failure.time + self.uncounted_age(number, name, failure)
-        return max(round(share * self._interval(number, failure)) + grace - age, 0)
+        return max(round(share * self._interval(number, failure)) + grace - age, left)
 
     def _interval(self, number: int, failure: Failure) -> int:
         backoff = Backoff.of(self._machine.transactions.options(number))

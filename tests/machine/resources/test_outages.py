@@ -60,6 +60,9 @@ class Shop(Cluster):
     def report(self, number, name="a", decision=None):
         return self.send_own(c.ReportFailure(number, name, DOWN, decision))
 
+    def pause(self, number, name="a", decision=None):
+        return self.send_own(c.ReportFailure(number, name, DOWN, decision, pause=HOUR))
+
     def view(self, number):
         return self.machine.transactions.get(number)
 
@@ -164,6 +167,83 @@ def test_runs_that_a_restore_has_lost_leave_their_window():
     assert not restored.transactions.stored.windows.weights
     assert not restored.transactions.get_lost(number).queued
     check_indexes(restored)
+
+
+# Pauses.
+
+
+def test_paused_runs_leave_their_window_and_survive_a_snapshot():
+    shop = Shop(identity="shop")
+    begun, _ = shop.fill(shop.queue)
+    for reply in begun:
+        shop.pause(reply.id)
+    check_indexes(shop.machine)
+    shop.machine = copy_of(shop.machine)
+    assert {shop.view(reply.id).participants["a"].pause for reply in begun} == {HOUR}
+    assert len(shop.fill(shop.queue)[0]) > len(begun) / 2
+
+
+def test_full_cluster_accepts_a_pause():
+    shop = Shop()
+    number = shop.overdraw()[0]
+    assert isinstance(shop.report(number, "b"), LimitReached)
+    shop.pause(number, "b")
+    assert shop.view(number).participants["b"].pause == HOUR
+
+
+def test_pause_clears_a_failure_and_uses_no_attempt():
+    shop = Shop()
+    number = shop.begin(options=c.CallbackOptions(vote_attempts=2)).id
+    shop.report(number)
+    assert [shop.pause(number).state for _ in range(2)] == ["open", "open"]
+    part = shop.view(number).participants["a"]
+    assert (part.failure, len(part.attempts)) == (None, 1)
+    assert shop.report(number).reason == "attempts"
+    check_indexes(shop.machine)
+
+
+@pytest.mark.parametrize("end", ["timeout", "ack", "forget"])
+def test_pause_ends_with_its_function(end):
+    shop = Shop()
+    number = shop.begin().id
+    shop.pause(number)
+    shop.advance(TIMEOUT)
+    if end != "timeout":
+        shop.pause(number, decision="abort")
+        ack, forget = c.AcknowledgeTransaction(number, "a"), c.ForgetTransaction(number)
+        shop.send_own(ack if end == "ack" else forget)
+        shop.pause(number, decision="abort")
+    assert not shop.machine.transactions.callbacks.pauses.table.rows
+    check_indexes(shop.machine)
+
+
+def test_undo_keeps_its_pause_if_the_timeout_was_not_collected_yet():
+    shop = Shop()
+    number = shop.begin().id
+    shop.machine._deadlines.armed.pop(("transaction", number))  # as behind a backlog of deadlines
+    shop.advance(TIMEOUT)
+    assert shop.machine.transactions.table[number].decision is None
+    shop.pause(number, decision="abort")
+    shop.machine.transactions.collected(number)
+    assert shop.view(number).participants["a"].pause == HOUR
+
+
+def test_restore_keeps_a_second_undo_and_loses_a_wait():
+    shop = Shop()
+    waiting, undoing = shop.begin().id, shop.begin().id
+    shop.pause(waiting)
+    shop.send_own(c.RollbackTransaction(undoing))
+    shop.pause(undoing, decision="abort")
+    restored = successor_of(shop.machine)
+    assert list(restored.transactions.callbacks.pauses.table.rows) == [undoing]
+    assert restored.transactions.get(undoing).participants["a"].pause == HOUR
+    check_indexes(restored)
+
+
+@pytest.mark.parametrize("fields", [{"prefix": "plain/"}, {"ask": "at_once"}])
+def test_only_a_run_can_pause(fields):
+    shop = Shop()
+    assert "no run of a Saga" in shop.pause(shop.begin(**fields).id).detail
 
 
 # Reports.

@@ -8,6 +8,7 @@ from raftcoord.commands import LEVELS, ClaimSlot, OpenSession, level_of
 from raftcoord.consensus.raft.pending import TOO_NEW, Done, refused
 from raftcoord.errors import UpgradeUnfinished
 from raftcoord.server.gateway.outcomes import CommandResult
+from raftcoord.shared.saga_hooks import GATE
 from tests.server.harness import TIMEOUT, Harness, in_loop, raise_level, served, until
 
 PARENT = {"traceparent": f"00-{'1' * 32}-{'2' * 16}-01"}
@@ -74,3 +75,35 @@ async def test_a_node_that_catches_up_sends_commands_for_the_level_that_serves()
         server.node.resume()
         assert server.machine.transactions.options((await begun).json()["id"]).trace == PARENT
         assert level_of(server.node.entries[-1]) == LEVELS.lowest_served
+
+
+@in_loop
+async def test_upgrade_rejects_pauses_and_gates_but_no_claim(
+    server: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftcoord.server.handling.submit.LEVEL_WAIT", 0.01)
+    run = {"participants": ["a"], "timeout": 60, "ask": "in_order", "key": "steps/s/1"}
+    pause = {"participant": "a", "error": "", "pause": 1}
+    async with served(server=server):
+        gated = await server.post("/v1/runs", run | {"participants": ["a", GATE]})
+        await server.post("/v1/runs", run)
+        paused = await server.post("/v1/transactions/1/failures", pause)
+        assert gated.json()["type"] == paused.json()["type"] == "upgrade-unfinished"
+        session = (await server.post("/v1/sessions", {"ttl": 60})).json()["id"]
+        claim = {"prefix": "steps/s/", "session": session, "owner": "w", "steps": [GATE], "id": 1}
+        assert (await server.post("/v1/runs:claim", claim)).json()["run"]
+
+
+@in_loop
+async def test_run_with_a_gate_stays_queued_if_the_level_rises_meanwhile(
+    server: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def rise(*_: object) -> bool:
+        raise_level(server)
+        return True
+
+    monkeypatch.setattr("raftcoord.server.handling.submit._level_rises", rise)
+    run = {"participants": ["a", GATE], "timeout": 60, "ask": "in_order", "key": "steps/s/1"}
+    async with served(server=server):
+        await server.post("/v1/runs", run | {"queued": True})
+        assert server.machine.transactions.table[1].is_queued

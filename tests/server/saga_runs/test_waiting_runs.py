@@ -17,7 +17,7 @@ RUNS = 110
 
 
 async def begin_waiting(cluster: Cluster, kind: str, count: int) -> None:
-    """Begin transactions whose step, undo, hook or callback has failed."""
+    """Begin transactions whose step, undo, hook or callback has failed, or whose step waits."""
     for _ in range(count):
         if kind == "callback":
             number = await cluster.begin(path="/v1/transactions", key=None, callbacks={"a": URL})
@@ -25,7 +25,10 @@ async def begin_waiting(cluster: Cluster, kind: str, count: int) -> None:
             await cluster.server.gateway.submit(NoteCallbacks((note,)), caller=CLUSTER_CALLER)
             continue
         number = await cluster.begin(["a", HOOK] if kind == "hook" else "a", **PATIENT)
-        path, report = f"/v1/transactions/{number}", {"participant": "a", "error": "down"}
+        path = f"/v1/transactions/{number}"
+        report: dict[str, Any] = {"participant": "a", "error": "down"}
+        if kind == "wait":
+            report |= {"pause": 1_000}
         if kind == "undo":
             await cluster.post(f"{path}/rollback")
             report |= {"decision": "abort"}
@@ -50,7 +53,7 @@ async def idle_bytecodes(cluster: Cluster) -> int:
     return sum(count for name, count in counts.items() if name.startswith("raftcoord."))
 
 
-@pytest.mark.parametrize("kind", ["step", "undo", "hook", "callback"])
+@pytest.mark.parametrize("kind", ["step", "undo", "hook", "callback", "wait"])
 @in_cluster()
 async def test_idle_cost_does_not_grow_with_the_waiting_runs(cluster: Cluster, kind: str) -> None:
     cluster.server.allow(URL)

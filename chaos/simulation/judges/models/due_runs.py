@@ -8,20 +8,28 @@ A run is due at once, except:
 - for up to three leases, once two holders in a row have died in it;
 - for a further 15 seconds, for a worker that lacks its next function.
 
-An operator's retry ends all but the last. Nodes may hand a run out earlier, because they forget
-deaths and releases with a snapshot or a restart.
+An operator's retry ends all but the last. No retry ends a function's pause, and an undo that has
+paused delays no other function. A run with a gate is never due for a worker that lacks it. Nodes
+may hand a run out earlier, because they forget deaths and releases with a snapshot or a restart.
+
+A pause must stay on record until the vote, the decision or the acknowledgement. Otherwise a worker
+would take a second undo for the first.
 """
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_right
 from collections import Counter
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from chaos.simulation.judges.base import SAGAS
 from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.judges.models.sagas import Saga, SagaModel
-from chaos.workloads.runs import has_function, is_hook
+from chaos.simulation.violation import Violation
+from chaos.workloads.runs import GATE, has_function, is_hook
 from raftcoord.commands import ReportFailure, RetryCallbacks, TransactionAnswer
 
 LEFT_TO_CALLER = 0.5
@@ -48,9 +56,12 @@ class Waiting(NamedTuple):
     delays: dict[str, float]
     has_silent_failure: bool
     is_new: bool
+    has_gate: bool
 
     def delay_for(self, steps: frozenset[str] | None) -> float:
         """Return the seconds by which it is due for workers with these functions; None for all."""
+        if self.has_gate and GATE not in (steps or ()):
+            return math.inf
         return min(
             delay
             if steps is None or name in steps or not has_function(name, self.decision)
@@ -69,6 +80,7 @@ class _Run:
         lease: seconds of its holder's lease; None while it is unlocked.
         failures: participant → failures of its current function.
         backing_off: the participants that have failed since the last retry.
+        pauses: participant → seconds of the last pause of its current function.
         idle_holders: holders since its last progress, including the current one.
     """
 
@@ -78,6 +90,7 @@ class _Run:
     lease: float | None = None
     failures: Counter[str] = field(default_factory=Counter)
     backing_off: set[str] = field(default_factory=set)
+    pauses: dict[str, float] = field(default_factory=dict)
     has_silent_failure: bool = False
     idle_holders: int = 0
     deaths: int = 0
@@ -90,6 +103,9 @@ class _Run:
         if saga.decision != before.decision:
             self.failures.clear()
             self.backing_off.clear()
+            self.pauses.clear()
+        for name in saga.acked if saga.decision else saga.votes:
+            self.pauses.pop(name, None)
         if saga.votes != before.votes or saga.decision == before.decision:  # a function has ended
             self.deaths = 0
         if self.deaths < DELAYED_DEATHS:
@@ -104,6 +120,13 @@ class _Run:
             self.backing_off.add(name)
             self.has_silent_failure = True
             self.idle_holders = min(self.idle_holders, 1)
+
+    def pause(self, name: str, seconds: float) -> None:
+        """Record a pause, which counts as progress."""
+        self.pauses[name] = seconds
+        self.backing_off.discard(name)
+        self.rest = 0.0
+        self.idle_holders = self.deaths = 0
 
     def retry(self) -> None:
         """Make all functions due."""
@@ -136,12 +159,16 @@ class _Run:
         options = self.saga.options
         first = options.retry_interval / 1000 or FIRST_BACKOFF
         longest = options.max_retry_interval / 1000 or max(first, LONGEST_BACKOFF)
-        delays = dict.fromkeys(_next_functions(self.saga), self.rest)
+        delays = dict.fromkeys(_next_functions(self.saga, self.pauses), self.rest)
         for name in self.backing_off.intersection(delays):
             backoff = _doubled(first, self.failures[name], longest)
             delays[name] = max(self.rest, backoff + self.grace)
-        is_new = self.saga.decision is None and all(map(is_hook, self.saga.votes))
-        return Waiting(revision, self.saga.decision, delays, self.has_silent_failure, is_new)
+        for name in self.pauses.keys() & delays:
+            delays[name] = max(delays[name], self.pauses[name])
+        saga = self.saga
+        is_new = saga.decision is None and all(map(is_hook, saga.votes))
+        has_gate = GATE in saga.begin.participants
+        return Waiting(revision, saga.decision, delays, self.has_silent_failure, is_new, has_gate)
 
 
 class DueRunModel(Model):
@@ -179,7 +206,11 @@ class DueRunModel(Model):
                 changed.append(number)
         command, reply = entry.command, entry.reply
         if isinstance(reply, TransactionAnswer) and (run := self._runs.get(reply.id)):
-            if isinstance(command, ReportFailure):
+            if isinstance(command, ReportFailure) and command.pause:
+                if is_current(run.saga, command, reply):
+                    run.pause(command.participant, command.pause / 1000)
+                    changed.append(reply.id)
+            elif isinstance(command, ReportFailure):
                 run.fail(command.participant, command.decision)
                 changed.append(reply.id)
             elif isinstance(command, RetryCallbacks):
@@ -188,6 +219,14 @@ class DueRunModel(Model):
         for number in changed:
             waiting = self._runs[number].waiting(entry.revision)
             self._history[number].append((entry.revision, waiting))
+            if entry.last:
+                self._check_pauses(entry, number)
+
+    def _check_pauses(self, entry: Entry, number: int) -> None:
+        run, row = self._runs[number], entry.machine.transactions.callbacks.pauses.table.get(number)
+        expected = [] if run.saga.finished else sorted(run.pauses)
+        if (stored := [] if row is None else sorted(row.ends)) != expected:
+            raise Violation(SAGAS, f"run {number} has the pauses of {stored}, not of {expected}")
 
     def _begin(self, number: int, saga: Saga) -> bool:
         """Track a new transaction if it is a run, and return whether it is."""
@@ -210,13 +249,20 @@ def saga_of(key: str | None) -> str:
     return f"{start}{marker}{name}/" if slash else ""
 
 
-def _next_functions(saga: Saga) -> list[str]:
+def is_current(saga: Saga, report: ReportFailure, reply: object) -> bool:
+    """Return whether a report was accepted, and is about a function that has not ended."""
+    if not isinstance(reply, TransactionAnswer) or reply.decision != report.decision:
+        return False
+    return report.participant in (saga.awaited if report.decision else saga.remaining)
+
+
+def _next_functions(saga: Saga, paused: Collection[str]) -> list[str]:
     """Return the participants of an unfinished run of which any one may be called next."""
     if saga.decision is None:
         return [name for name in saga.remaining if not is_hook(name)][:1] or saga.remaining[:1]
     hooks = [name for name in saga.awaited if is_hook(name) and has_function(name, saga.decision)]
-    others = [name for name in saga.awaited if name not in hooks]
-    return (others[-1:] if saga.options.undo == "in_order" else others) or hooks
+    others = [name for name in saga.awaited if name not in hooks and name not in paused]
+    return [*((others[-1:] if saga.options.undo == "in_order" else others) or hooks), *paused]
 
 
 def _doubled(first: float, times: int, longest: float) -> float:

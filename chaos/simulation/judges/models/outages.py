@@ -1,9 +1,10 @@
 """The rules that keep a backlog or an outage from filling the cluster, from level 10 on.
 
 - A queued run begins exactly if its saga's unfinished queued runs weigh at most half of the free
-  space for transactions.
+  space for transactions. A run that has paused weighs nothing.
 - Under pressure, a report of a failure leaves only the last attempt, and the one with the vote.
-- A report is rejected exactly if it is a participant's first, and there is no free space.
+- A report is rejected exactly if it is a participant's first, and there is no free space. A pause
+  is never rejected.
 
 `BudgetModel` checks claims and the reserve, and `TransactionModel` the timeouts of queued runs.
 """
@@ -14,7 +15,7 @@ from collections import defaultdict
 from typing import NamedTuple
 
 from chaos.simulation.judges.base import BUDGET
-from chaos.simulation.judges.models.due_runs import saga_of
+from chaos.simulation.judges.models.due_runs import is_current, saga_of
 from chaos.simulation.judges.models.model import Entry, Model
 from chaos.simulation.judges.models.sagas import SagaModel
 from chaos.simulation.violation import Violation
@@ -59,6 +60,7 @@ class OutageModel(Model):
         self._sagas = sagas
         self._windows: dict[str, set[int]] = defaultdict(set)
         self._with_history: set[tuple[int, str]] = set()
+        self._paused: set[int] = set()
         self._space: _Space | None = None
 
     def read(self, entry: Entry) -> None:
@@ -68,10 +70,12 @@ class OutageModel(Model):
         command = entry.command
         if isinstance(command, BeginTransaction) and command.queued and space is not None:
             self._check_window(entry, saga_of(command.key), space)
+        elif isinstance(command, ReportFailure) and command.pause:
+            self._pause(entry, command)
         elif isinstance(command, ReportFailure):
             self._check_report(entry, command, space)
         for number, saga in self._sagas.changed.items():
-            if saga.begin.queued:
+            if saga.begin.queued and number not in self._paused:
                 window = self._windows[saga_of(saga.begin.key)]
                 (window.discard if saga.finished else window.add)(number)
 
@@ -83,6 +87,14 @@ class OutageModel(Model):
         is_full = isinstance(reply, LimitReached) and reply.fields["reason"] == "window"
         if is_full and runs * HEAVIEST_RUN <= space.free / 2:
             raise Violation(BUDGET, f"{text} rejected")
+
+    def _pause(self, entry: Entry, report: ReportFailure) -> None:
+        if isinstance(entry.reply, LimitReached):
+            raise Violation(BUDGET, f"a pause of run {report.id} is rejected")
+        saga = self._sagas.latest.get(report.id)
+        if saga is not None and is_current(saga, report, entry.reply):
+            self._paused.add(report.id)
+            self._windows[saga_of(saga.begin.key)].discard(report.id)
 
     def _check_report(self, entry: Entry, report: ReportFailure, space: _Space | None) -> None:
         saga, name = self._sagas.latest.get(report.id), report.participant
@@ -96,8 +108,8 @@ class OutageModel(Model):
             return
         has_ended = name in (saga.acked if report.decision else saga.votes)
         was_open = saga.decision is None or report.id in self._sagas.changed
-        is_current = was_open if report.decision is None else report.decision == saga.decision
-        if not isinstance(entry.reply, TransactionAnswer) or has_ended or not is_current:
+        is_due = was_open if report.decision is None else report.decision == saga.decision
+        if not isinstance(entry.reply, TransactionAnswer) or has_ended or not is_due:
             return
         history = entry.machine.transactions.progress.attempts.get(key)
         if history is None:

@@ -5,7 +5,8 @@ and an acquire. This model derives those *parts* from the state of the other mod
 check each part as if a client had sent it. In addition:
 
 - A run has at most one holder, and a holder at most one run of a saga. A claim gets the holder's
-  run, or else the named one exactly if that is unfinished and unlocked.
+  run, or else the named one exactly if that is unfinished and unlocked. A run with a gate
+  goes only to a claim that knows it.
 - A step is `exact` only if it has recorded the vote of the current step of an undecided run.
 - Only the holder's last step releases a run, and claims the next.
 - Once a second request has returned a run, the cancel of the first does not release it.
@@ -24,7 +25,7 @@ from chaos.simulation.judges.models.sagas import SagaModel
 from chaos.simulation.judges.models.sessions import SessionModel
 from chaos.simulation.judges.models.transactions import Transaction, TransactionModel
 from chaos.simulation.violation import Violation
-from chaos.workloads.runs import has_function, is_hook
+from chaos.workloads.runs import GATE, has_function, is_hook
 from raftcoord.commands import (
     AcknowledgeTransaction,
     AcquireLock,
@@ -156,6 +157,9 @@ class RunModel(Model):
             if known.is_kept:  # the lock of a run may outlast its retention
                 raise Violation(ONE_HOLDER, f"{text}, but holds {name} with token {token}")
         obstacle = self._why_not_free(prefix, wanted)
+        is_unaware = isinstance(command, ClaimRun) and not command.knows_gate
+        if obstacle is None and is_unaware and GATE in self._transactions.by_id[wanted].votes:
+            obstacle = "that run has a gate"
         if claimed == _NO_RUN and not events.grant:
             # With a backlog, the machine may still have the grant of an expired session.
             if obstacle is None and not entry.backlog:

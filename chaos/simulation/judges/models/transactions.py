@@ -118,7 +118,7 @@ class TransactionModel(Model):
             self._vote(self._get(accepted.id), accepted)
         elif isinstance(accepted, ForgetTransaction):
             self._get(accepted.id).is_abandoned = True
-        elif isinstance(accepted, ReportFailure):
+        elif isinstance(accepted, ReportFailure) and not accepted.pause:
             self._get(accepted.id).count_failure(accepted)
         self._note_claim(entry)
         by_operator = command.id if isinstance(command, ForgetTransaction) else None

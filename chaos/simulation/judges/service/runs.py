@@ -5,6 +5,7 @@
   Above 105 % of the budget, and for a second after that, it may withhold the new runs.
 - A response hands out only the caller's own grant, with a state of the run that is no older than
   that grant. So no worker learns of a step that a decision had already made needless.
+  It hands out a run with a gate only to a worker that names it.
 - In the profile `outage`, no result is dropped: the nodes withhold new runs in time.
 """
 
@@ -17,7 +18,7 @@ from typing import Any
 import msgspec
 
 from chaos.history import Invoke, Result
-from chaos.simulation.judges.base import BUDGET, DECISIONS, LIVENESS, ONE_HOLDER, Judge
+from chaos.simulation.judges.base import BUDGET, DECISIONS, LIVENESS, ONE_HOLDER, SAGAS, Judge
 from chaos.simulation.judges.models.due_runs import DueRunModel, Waiting
 from chaos.simulation.judges.models.model import Entry
 from chaos.simulation.judges.models.outages import is_withholding
@@ -26,6 +27,7 @@ from chaos.simulation.judges.safety.cluster_time import RATE_ERROR
 from chaos.simulation.judges.service.sagas import SLOWEST_CLOCK
 from chaos.simulation.observer import AppliedEntry
 from chaos.simulation.violation import Violation
+from chaos.workloads.runs import GATE
 from raftcoord.commands import ClaimRun, Part, StepRun, decode
 from raftcoord.machine.machine import Machine
 from raftcoord.server.runs.queue import RunQueue
@@ -167,6 +169,8 @@ class ClaimedRuns(Judge):
             arguments["owner"],
         ):
             raise Violation(ONE_HOLDER, f"{text}, but that is the token of {grant}")
+        if GATE in view["participants"] and GATE not in (arguments.get("steps") or ()):
+            raise Violation(SAGAS, f"{text}, but does not know its gate")
         saga = self._sagas.at(view["id"], revision)
         assert saga is not None
         if saga.decision not in (None, view["decision"]):

@@ -13,6 +13,7 @@ from raftcoord.commands import (
     Decide,
     TransactionBounds,
     Vote,
+    begins_gated_run,
 )
 from raftcoord.errors import (
     Forbidden,
@@ -134,6 +135,8 @@ async def execute(
 
 async def within_level(context: AppContext, command: BeginTransaction) -> BeginTransaction:
     """Return a begin without the fields that the cluster lacks until its upgrade has finished."""
+    if begins_gated_run(command):  # it is rejected unless the level has risen by then
+        return command
     if command.queued or command.remember:
         await context.gateway.confirm()  # a node that is catching up has an outdated level
     if context.machine.level >= OUTAGES:
