@@ -10,7 +10,7 @@ from raftcoord.contrib.sql.operations.portable import MAX_KEY_BYTES
 
 _KEY: Final = f"varbinary({MAX_KEY_BYTES}) not null"
 _ORDER: Final = "varbinary(1024)"
-"""The name of an order. Its 256 bytes triple when they are escaped."""
+"""The name of an order, or the key of a run. Its 256 bytes triple when they are escaped."""
 
 _COLUMNS: Final = {
     "raftcoord_fences": (
@@ -41,10 +41,23 @@ _COLUMNS: Final = {
     ),
 }
 
-# The older row formats limit a key's column to 767 bytes.
-TABLES: Final = {
-    name: f"create table if not exists {name} ({columns}) engine = InnoDB row_format = dynamic"
-    for name, columns in _COLUMNS.items()
-}
-"""The statement that creates each table."""
-STATEMENTS: Final = tuple(TABLES.values())
+_RUN_COLUMNS: Final = (
+    f"id {_ORDER} not null, origin {_KEY}, digest varbinary(64) not null,"
+    f" uid varbinary({MAX_KEY_BYTES}), state varbinary(16) not null, place int not null,"
+    " step blob not null, reason longblob not null, error mediumblob not null,"
+    " signals longblob not null, results longblob not null, deadline double,"
+    " began double not null, at double not null, ended double, lost double,"
+    " primary key (id), index (ended), index (lost)"
+)
+
+
+def _creation(name: str, columns: str) -> str:
+    # The older row formats limit a key's column to 767 bytes.
+    return f"create table if not exists {name} ({columns}) engine = InnoDB row_format = dynamic"
+
+
+TABLES: Final = {name: _creation(name, columns) for name, columns in _COLUMNS.items()}
+"""The statement that creates each table, except that of `RUNS`."""
+RUNS: Final = _creation("raftcoord_runs", _RUN_COLUMNS)
+"""The table that only sagas with `db=` need. `sql.runs.table` describes the columns."""
+STATEMENTS: Final = (*TABLES.values(), RUNS)

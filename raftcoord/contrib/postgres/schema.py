@@ -2,8 +2,8 @@
 
 The rights do not depend on which role comes first. Every role that could have created the schema
 may create tables in it, and every role that could have created a table may use it. Other roles get
-no rights on steps, fences and the outbox: a row in the outbox becomes a request that the cluster
-signs.
+no rights on steps, fences, runs and the outbox: a row in the outbox becomes a request that the
+cluster signs.
 
 The statements contain no percent sign, which some drivers would take for a placeholder.
 """
@@ -221,13 +221,34 @@ _FENCES_IF_ALLOWED: Final = _if_missing(
     unless="not has_schema_privilege('raftcoord', 'create')",
 )
 
+_RUN_COLUMNS: Final = """
+        id text collate "C" primary key, origin text not null, digest text not null, uid text,
+        state text not null, place int not null, step text not null, reason text not null,
+        error text not null, signals text not null, results text not null,
+        deadline double precision, began double precision not null, at double precision not null,
+        ended double precision, lost double precision"""
+_FINISH_RUNS: Final = f"""create index on raftcoord.runs (id) where ended is null;
+    create index on raftcoord.runs (ended) where ended is not null;
+    create index on raftcoord.runs (lost) where lost is not null;{_share_table("runs")}"""
+RUNS: Final = _if_missing("runs", _RUN_COLUMNS, _FINISH_RUNS)
+"""The runs of sagas with `db=`. `sql.runs.table` describes the columns."""
+
+# Only such sagas need the table, so a SETUP that cannot add it to the others must still succeed.
+_RUNS_IF_ALLOWED: Final = _if_missing(
+    "runs",
+    _RUN_COLUMNS,
+    _FINISH_RUNS,
+    unless="not has_schema_privilege('raftcoord', 'create')"
+    " or current_setting('transaction_read_only') = 'on'",
+)
+
 
 def _if_grantable(table: LiteralString) -> LiteralString:
     condition = f"has_table_privilege(to_regclass('raftcoord.{table}'), 'insert with grant option')"
     return f"if {condition} then{_share_table(table)}\n    end if;"
 
 
-SETUP: Final = f"""{BRANCHES}{_RESTORE_ID}{STEPS}{OUTBOX}{QUEUE}{_FENCES_IF_ALLOWED}
+SETUP: Final = f"""{BRANCHES}{_RESTORE_ID}{STEPS}{OUTBOX}{QUEUE}{_FENCES_IF_ALLOWED}{_RUNS_IF_ALLOWED}
 do $$ declare creator text; begin{_LOCK}
     if has_schema_privilege('raftcoord', 'create with grant option') then{_SHARE_SCHEMA}
     end if;
@@ -235,6 +256,7 @@ do $$ declare creator text; begin{_LOCK}
     {_if_grantable("outbox")}
     {_if_grantable("queue")}
     {_if_grantable("fences")}
+    {_if_grantable("runs")}
 end $$;
 """
 """SQL that creates the missing tables, and adds missing rights on objects that the role owns.
@@ -243,7 +265,7 @@ It also gives the database a new id if `raftcoord.database` is empty.
 
 A superuser creates the schema for the database's owner, and the tables for the schema's owner.
 Every role can use the tables of `transaction`. A grant of CREATE to PUBLIC gives no rights on the
-tables of steps, fences and the outbox.
+tables of steps, fences, runs and the outbox.
 """
 
 STATEMENTS: Final = tuple(f"do $${block}".strip() for block in SETUP.split("\ndo $$")[1:])

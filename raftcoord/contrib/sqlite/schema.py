@@ -21,6 +21,12 @@ _COLUMNS: Final = {
         " at real not null, due real not null"
     ),
     "raftcoord_order_names": "name text primary key, place integer not null, at real not null",
+    "raftcoord_runs": (
+        "id text primary key, origin text not null, digest text not null, uid text,"
+        " state text not null, place integer not null, step text not null, reason text not null,"
+        " error text not null, signals text not null, results text not null, deadline real,"
+        " began real not null, at real not null, ended real, lost real"
+    ),
 }
 _INDEXES: Final = (
     "raftcoord_steps_at on raftcoord_steps (cluster, at)",
@@ -28,6 +34,8 @@ _INDEXES: Final = (
     "raftcoord_outbox_place on raftcoord_outbox (name, place)",
     "raftcoord_outbox_rejected on raftcoord_outbox (at) where error is not null",
     "raftcoord_order_names_at on raftcoord_order_names (at)",
+    "raftcoord_runs_ended on raftcoord_runs (ended)",
+    "raftcoord_runs_lost on raftcoord_runs (lost) where lost is not null",
 )
 
 STATEMENTS: Final = (
