@@ -24,7 +24,7 @@ from raftcoord.contrib.sql.operations.driver import (
     unusable,
 )
 from raftcoord.contrib.sql.operations.parts import Parts
-from raftcoord.contrib.sql.operations.records import Records
+from raftcoord.contrib.sql.operations.records import Records, ahead
 from raftcoord.contrib.sql.orms.wrappers import kind_of
 from raftcoord.errors import Malformed
 
@@ -58,8 +58,9 @@ values (%s, %s::text::json, %s::text::json, clock_timestamp())
 """
 # The lock lasts until the commit, so the positions of one order rise in the order of the commits.
 _ENQUEUE: Final = """
-insert into raftcoord.queue (key, name, kind, arguments)
-select %s::text, %s::text, %s::text, %s::text::json
+insert into raftcoord.queue (key, name, kind, arguments, due)
+select %s::text, %s::text, %s::text, %s::text::json,
+    clock_timestamp() + %s::bigint * interval '1 second'
 from pg_advisory_xact_lock(hashtextextended(%s::text, hashtext('raftcoord')))
 """
 
@@ -205,8 +206,8 @@ class Postgres(Driver):
                 urls, meta = json.dumps(row.request["urls"]), json.dumps(row.request["meta"])
                 await self.run(_INSERT_MESSAGE, row.key, urls, meta)
             else:
-                request = json.dumps(row.request)
-                await self.run(_ENQUEUE, row.key, row.order, row.kind, request, row.order)
+                values = row.key, row.order, row.kind, json.dumps(row.request), ahead(row.kind)
+                await self.run(_ENQUEUE, *values, row.order)
 
     @scope
     async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:

@@ -29,6 +29,7 @@ This package has the course of each function, and no SQL of any one database. Th
 - `delivery`: passes the outbox to the cluster.
 - `cursor`: where a delivery starts to read.
 - `held_rows`: the rows of sagas whose window is full.
+- `wakes`: passes signals and cancels to the cluster.
 - `run_keys`: how a row says that its key is generated or remembered.
 - `clean_up`: deletes old rows.
 - `responses`: a step's HTTP response.

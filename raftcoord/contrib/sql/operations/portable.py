@@ -32,6 +32,7 @@ from raftcoord.contrib.sql.operations.driver import (
     round_ended,
     unusable,
 )
+from raftcoord.contrib.sql.operations.records import ahead
 from raftcoord.errors import Malformed
 
 BLOCK: Final = "savepoint raftcoord_block"
@@ -192,8 +193,8 @@ class Portable(Driver):
             place = 0 if row.order is None else await self._next_place(row.order)
             await self.insert(
                 "insert into raftcoord_outbox (id, name, place, kind, arguments, at, due)"
-                f" values (%s, %s, %s, %s, %s, {self.now}, {self.now})",
-                *(row.key, row.order, place, row.kind, json.dumps(row.request)),
+                f" values (%s, %s, %s, %s, %s, {self.now}, {self.now} + %s)",
+                *(row.key, row.order, place, row.kind, json.dumps(row.request), ahead(row.kind)),
             )
 
     async def _next_place(self, order: str) -> int:
