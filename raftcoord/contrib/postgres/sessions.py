@@ -1,4 +1,4 @@
-"""The operations of fences, steps, rounds and senders in PostgreSQL, for any of its drivers."""
+"""The operations of fences, steps, rounds, senders and runs in PostgreSQL, for any driver."""
 
 import json
 import sys
@@ -14,12 +14,14 @@ from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import (
     FENCE_ALONE,
     MESSAGE_ALONE,
+    RUN_ALONE,
     Barrier,
     Driver,
     Fence,
     Outgoing,
     Progress,
     Rows,
+    no_table_of_runs,
     round_ended,
     unusable,
 )
@@ -29,6 +31,8 @@ from raftcoord.contrib.sql.orms.wrappers import kind_of
 from raftcoord.errors import Malformed
 
 SERIALIZATION_FAILURE: Final = "40001"
+_UNDEFINED_TABLE: Final = "42P01", "3F000"
+"""A missing table, and a missing schema."""
 _TRANSACTION_ENDED: Final = "25P01", "25P02", "3B001"
 """No transaction, a failed one, and a missing savepoint, such as that of a SQLAlchemy session."""
 REPLICATION_WAIT: Final = "SyncRepWaitForLSN"
@@ -89,6 +93,9 @@ class Postgres(Driver):
     """A connection to PostgreSQL. Each feature creates its tables in the caller's transaction."""
 
     steps_table = "raftcoord.steps"
+    runs_table = "raftcoord.runs"
+    now = "date_part('epoch', clock_timestamp())"
+    for_update = "for update"
 
     @abstractmethod
     async def run(self, query: LiteralString, *values: object) -> Rows:
@@ -208,6 +215,41 @@ class Postgres(Driver):
             else:
                 values = row.key, row.order, row.kind, json.dumps(row.request), ahead(row.kind)
                 await self.run(_ENQUEUE, *values, row.order)
+
+    @contextmanager
+    def explaining_runs(self) -> Iterator[None]:
+        try:
+            with self.explain_rights("runs"):
+                yield
+        except Exception as error:
+            if sqlstate(error) not in _UNDEFINED_TABLE:
+                raise
+            raise no_table_of_runs(self.runs_table) from error
+
+    async def join_for_runs(self, *, creates: bool) -> None:
+        self.check_writable()
+        await self.orm.begin()
+        await self.orm.run_due_hooks()
+        if creates:
+            await self._ensure_table("runs", schema.RUNS)
+        elif not self.in_transaction():
+            await self.run("select 1")
+        self._require_transaction(RUN_ALONE)
+
+    async def insert_run(self, row: str, *values: str | float | None) -> None:
+        # DO NOTHING would take no lock, so the row could be deleted before it is read. A real
+        # update would fail concurrent transactions above read committed.
+        locking = "on conflict (id) do update set place = runs.place where false"
+        await self.run(f"insert into {row} {locking}", *values)
+
+    async def is_idle(self) -> bool:
+        return not self.in_transaction()
+
+    def is_conflict(self, error: BaseException) -> bool:
+        return sqlstate(error.__cause__ or error) == SERIALIZATION_FAILURE  # Django wraps it
+
+    async def make_durable(self) -> None:
+        await self.run(f"select {schema.DURABLE}")
 
     @scope
     async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:

@@ -13,11 +13,14 @@ client dies in between, `recover` finishes the prepared parts.
 web service. `send` and `saga` tie a message or a saga to a local commit. `fence` rejects the
 transactions of a former lock holder, and `Database` those of a `Poller`'s former worker.
 
+`signal`, `cancel` and `status` use the row that a `Saga` with `db=` keeps for each run.
+
 This package has the course of each function, and no SQL of any one database. The packages
 `postgres`, `mysql` and `sqlite` beside it supply the operations.
 
 - `transactions`, `database`, `participants`, `steps`, `outbox`, `backlog`, `fences`, `recovery`,
   `tables`: the public functions.
+- `runs`: the rows of such runs, with their public functions.
 - `sources`: the engines, pools and functions from which a `Database` takes its connections.
 - `connecting`: the relay's connection beside such a source, and the pools that the library opens.
 - `rounds`: the transaction around a `Poller`'s function, or a lock's block.
@@ -46,6 +49,15 @@ from raftcoord.contrib.sql.outbox import async_saga, async_send, saga, send
 from raftcoord.contrib.sql.participants import Participant, participant
 from raftcoord.contrib.sql.recovery import Part, recover
 from raftcoord.contrib.sql.responses import StepResponse
+from raftcoord.contrib.sql.runs.calls import (
+    Status,
+    async_cancel,
+    async_signal,
+    async_status,
+    cancel,
+    signal,
+    status,
+)
 from raftcoord.contrib.sql.steps import Step, async_step, step
 from raftcoord.contrib.sql.tables import async_setup, setup, setup_statements
 from raftcoord.contrib.sql.transactions import async_transaction, branch, transaction
@@ -63,17 +75,22 @@ __all__ = [
     "KeyReused",
     "Part",
     "Participant",
+    "Status",
     "Step",
     "StepResponse",
     "TryAgain",
+    "async_cancel",
     "async_fence",
     "async_saga",
     "async_send",
     "async_setup",
+    "async_signal",
+    "async_status",
     "async_step",
     "async_transaction",
     "backlog",
     "branch",
+    "cancel",
     "fence",
     "participant",
     "recover",
@@ -81,6 +98,8 @@ __all__ = [
     "send",
     "setup",
     "setup_statements",
+    "signal",
+    "status",
     "step",
     "transaction",
 ]

@@ -5,6 +5,7 @@ This module inserts the rows. `delivery` passes them to the cluster.
 
 from __future__ import annotations
 
+import hashlib
 import json
 import sys
 import uuid
@@ -21,12 +22,13 @@ from raftcoord.client.options import (
     check_known,
     parse_transaction_options,
 )
-from raftcoord.client.sagas.steps import Saga, new_run
+from raftcoord.client.sagas.steps import Saga, new_run, prefix_of, row_database_of
 from raftcoord.client.transactions import SAGA_TIMEOUT
 from raftcoord.commands import Ask, TransactionBounds
 from raftcoord.contrib.sql import databases, run_keys
 from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.operations.driver import Driver, Outgoing
+from raftcoord.contrib.sql.runs import rules, table
 from raftcoord.errors import Malformed
 from raftcoord.shared import arguments
 from raftcoord.shared.saga_keys import KEY_MARK
@@ -78,7 +80,7 @@ def send(
             a MariaDB transaction has read before another sender of its `order` committed, and is
             aborted: roll it back, and retry it.
     """
-    row = _message(_new_key(prefix), urls, meta, order, options)
+    row = _message(new_key(prefix), urls, meta, order, options)
     return complete(_insert(databases.blocking(connection, twin="async_send"), row))
 
 
@@ -97,7 +99,7 @@ async def async_send(
         connection: as for `async_fence`.
         urls, meta, order, prefix, **options: as for `send`.
     """
-    row = _message(_new_key(prefix), urls, meta, order, options)
+    row = _message(new_key(prefix), urls, meta, order, options)
     return await _insert(await databases.asynchronous(connection, twin="send"), row)
 
 
@@ -131,6 +133,10 @@ def saga(
     A saga can begin twice in one case: a relay freezes for the whole `retention` just as
     it sends the request.
 
+    For a `Saga` with `db=`, the call also adds the run's row for `signal`, `cancel` and `status`,
+    so the connection must be to that database. It needs a `key`. Until 35 days after the run's end,
+    a repeat with that key adds nothing, and one with other `meta` raises `TransactionExists`.
+
     Example:
         db.execute("insert into orders values (42)")
         sql.saga(db, {"stock": stock_url, "payment": payment_url}, meta={"order": 42})
@@ -151,7 +157,8 @@ def saga(
     """
     given = {"timeout": timeout, "retention": retention, **options}
     row = _saga(urls, meta=meta, key=key, order=order, prefix=prefix, options=given)
-    return complete(_insert(databases.blocking(connection, twin="async_saga"), row))
+    digest = _digest(urls, meta)
+    return complete(_insert(databases.blocking(connection, twin="async_saga"), row, digest))
 
 
 async def async_saga(
@@ -169,13 +176,33 @@ async def async_saga(
     """Add a saga like `saga`, on a connection as for `async_send`."""
     given = {"timeout": timeout, "retention": retention, **options}
     row = _saga(urls, meta=meta, key=key, order=order, prefix=prefix, options=given)
-    return await _insert(await databases.asynchronous(connection, twin="saga"), row)
+    digest = _digest(urls, meta)
+    return await _insert(await databases.asynchronous(connection, twin="saga"), row, digest)
 
 
-async def _insert(db: Driver, row: Outgoing) -> str:
+async def _insert(db: Driver, row: Outgoing, digest: str | None = None) -> str:
+    """Add a row to the outbox. With a `digest`, do so only if its run has no row of its own yet."""
     async with db.reporting_loss(owns_transaction=False):
-        await db.add(row)
+        if digest is None or await _add_run(db, row, digest):
+            await db.add(row)
     return str(row.request.get("key", row.key))
+
+
+async def _add_run(db: Driver, row: Outgoing, digest: str) -> bool:
+    """Add a run to the table of runs, and return whether it is new there."""
+    with db.explaining_runs():
+        await db.join_for_runs(creates=True)
+        run = await table.insert(db, row.request["key"], origin=row.key, digest=digest)
+    rules.check_repeat(run, digest)
+    return run.origin == row.key
+
+
+def _digest(urls: Any, meta: Mapping[str, Any] | None) -> str | None:
+    """Return the hash of a run's `meta` if its saga has `db=`, and otherwise None."""
+    if not isinstance(urls, Saga) or row_database_of(urls) is None:
+        return None
+    text = rules.canonical(as_stored(dict(meta or {}), sorts_sets=True))
+    return hashlib.sha256(text.encode()).hexdigest()
 
 
 def _message(key: str, urls: Any, meta: Any, order: Any, options: Mapping[str, Any]) -> Outgoing:
@@ -194,23 +221,39 @@ def _saga(
             if value != defaults.get(name):
                 text = f"a Saga has its own options: pass {name}= to Saga(), if it has that one"
                 raise Malformed(text, field=name, allowed="meta, key and order")
-        row_key = _new_key("")
+        row_key = new_key("")
         return Outgoing(row_key, "run", _run_request(urls, meta, key, row_key), _order_name(order))
     if key is not None:
         text = "key applies only to a Saga; with URLs, the call returns a new key"
         raise Malformed(text, field="key", allowed="only with a Saga")
     return Outgoing(
-        _new_key(prefix), "saga", _saga_request(urls, meta, options), _order_name(order)
+        new_key(prefix), "saga", _saga_request(urls, meta, options), _order_name(order)
     )
 
 
 def _run_request(saga: Saga, meta: Any, key: str | None, row_key: str) -> dict[str, Any]:
+    if row_database_of(saga) is not None:
+        _check_key(saga, key)
     new = new_run(saga, None, run_keys.generated_key(row_key) if key is None else key)
     retention = run_keys.REMEMBER if key is not None and new.remember else _RETENTION
     options: dict[str, Any] = {"timeout": new.timeout, "retention": retention}
     options |= {name: value for name, value in new.options.items() if value is not None}
     full_key = fields.name("key", options.pop("key"))
     return _saga_request(new.urls, meta, options) | {"key": full_key}
+
+
+def _check_key(saga: Saga, key: str | None) -> None:
+    """Raise Malformed unless `signal`, `cancel` and `status` can find a run by this key."""
+    allowed = "a name, such as the order's id"
+    if key is None:
+        text = "a saga with db= needs key=, by which repeats, signals and cancels find the run"
+        raise Malformed(text, field="key", allowed=allowed)
+    if arguments.name("key", key).startswith(prefix_of(saga)):
+        text = (
+            f"the key {arguments.shown(key)} begins with {prefix_of(saga)}, so a signal or a cancel"
+            " would take it for the whole key of another run: pass it without that prefix"
+        )
+        raise Malformed(text, field="key", allowed=allowed)
 
 
 def _saga_request(urls: Any, meta: Any, options: dict[str, Any]) -> dict[str, Any]:
@@ -236,7 +279,8 @@ def _order_name(order: Any) -> str | None:
     return name.encode("ascii", "backslashreplace").decode()
 
 
-def _new_key(prefix: str) -> str:
+def new_key(prefix: str) -> str:
+    """Return the key for a new row of the outbox."""
     key = f"{arguments.name('prefix', prefix)}{KEY_MARK}{uuid.uuid4()}"
     return fields.name("prefix", key)
 

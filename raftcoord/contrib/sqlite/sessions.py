@@ -14,7 +14,7 @@ import math
 import sqlite3
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
@@ -218,10 +218,16 @@ class Sqlite(Portable):
     async def abort_transaction(self) -> None:
         await self._use(_abort)
 
-    async def check_for_recovery(self) -> None:
+    async def is_idle(self) -> bool:
         await self._use(_check)
-        if not await self._use(_is_idle):
+        return await self._use(_is_idle)
+
+    async def check_for_recovery(self) -> None:
+        if not await self.is_idle():
             raise self.busy()
+
+    def reading(self) -> AbstractAsyncContextManager[object]:
+        return self.stepping(None)
 
     @scope
     async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:

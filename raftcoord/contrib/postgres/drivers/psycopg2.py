@@ -79,6 +79,13 @@ class Psycopg2(Postgres):
 
     async def record_step(self, barrier: Barrier, state: str, result: str) -> None:
         await super().record_step(barrier, state, result)
+        self._watch_commit()
+
+    async def make_durable(self) -> None:
+        await super().make_durable()
+        self._watch_commit()
+
+    def _watch_commit(self) -> None:
         # psycopg2 shows only the text of a notice, which may be in any language. Once the deferred
         # triggers have run, a warning of the commit can only be about the standby.
         self._run("set constraints all immediate; set local client_min_messages = warning")

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import json
 from abc import abstractmethod
-from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from typing import ClassVar, Final
 
 from raftcoord.client import Misused
@@ -22,6 +22,7 @@ from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import (
     FENCE_ALONE,
     MESSAGE_ALONE,
+    RUN_ALONE,
     Barrier,
     Discard,
     Driver,
@@ -29,6 +30,7 @@ from raftcoord.contrib.sql.operations.driver import (
     Outgoing,
     Progress,
     Rows,
+    no_table_of_runs,
     round_ended,
     unusable,
 )
@@ -58,18 +60,11 @@ class Portable(Driver):
     """A connection to MySQL, MariaDB or SQLite."""
 
     steps_table = "raftcoord_steps"
-    now: ClassVar[str]
-    """SQL expression for the database's time, in seconds since 1970."""
-    for_update: ClassVar[str]
-    """SQL that makes a query lock its rows, and read their latest versions."""
+    runs_table = "raftcoord_runs"
     skip_locked: ClassVar[str]
     """SQL like `for_update` that omits the rows which another transaction has locked."""
     on_conflict: ClassVar[str]
     """SQL between an insert and its assignments for an existing `{key}`."""
-
-    @abstractmethod
-    async def run(self, query: str, *values: str | float | None) -> Rows:
-        """Execute a statement with `%s` for each value. Return its rows, with texts as `str`."""
 
     @abstractmethod
     async def join_transaction(self, autocommit_text: str) -> None:
@@ -205,6 +200,24 @@ class Portable(Driver):
         query = f"select place from raftcoord_order_names where name = %s {self.for_update}"
         ((place,),) = await self.run(query, order)
         return int(place)
+
+    @contextmanager
+    def explaining_runs(self) -> Iterator[None]:
+        with self.explaining():
+            try:
+                yield
+            except Exception as error:
+                if not self.is_missing_table(error):
+                    raise
+                raise no_table_of_runs(self.runs_table) from error
+
+    async def join_for_runs(self, *, creates: bool) -> None:
+        await self.orm.begin()
+        await self.orm.run_due_hooks()
+        await self.join_transaction(RUN_ALONE)
+
+    async def insert_run(self, row: str, *values: str | float | None) -> None:
+        await self.upsert(row, "id", "place = place", *values)
 
     async def lock_step(self, barrier: Barrier, expires_in: float | None) -> Progress | None:
         if max(len(each.encode()) for each in barrier[:3]) > MAX_KEY_BYTES:

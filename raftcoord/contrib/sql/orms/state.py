@@ -17,9 +17,14 @@ from raftcoord.contrib.sql.orms.django import Django
 from raftcoord.contrib.sql.orms.sessions import Sessions, wrappers_of
 
 
+def is_in_atomic(db: Driver) -> bool:
+    """Return whether Django has a transaction, which the database may not have begun yet."""
+    return isinstance(db.orm, Django) and not db.orm.wrapper.get_autocommit()
+
+
 def check_autocommit(db: Driver, subject: str = "a step") -> None:
     """Raise Misused if Django would not commit the `atomic` of a step or a poller."""
-    if isinstance(db.orm, Django) and not db.orm.wrapper.get_autocommit():
+    if is_in_atomic(db):
         text = (
             f"{subject} commits by itself: call it outside atomic(). A view needs"
             " @non_atomic_requests, and a test TransactionTestCase or the fixture transactional_db"

@@ -1,4 +1,7 @@
 """The row of each run of a `Saga` with `db=`. Its lock decides every race of that run.
 
+- `rules`: what each event does to a row, without SQL.
 - `table`: the row's columns, and their SQL.
+- `calls`: `signal`, `cancel` and `status`, on the application's connection.
+- `workers`: a worker's operations, each in a transaction of its own.
 """
