@@ -248,7 +248,8 @@ def _if_grantable(table: LiteralString) -> LiteralString:
     return f"if {condition} then{_share_table(table)}\n    end if;"
 
 
-SETUP: Final = f"""{BRANCHES}{_RESTORE_ID}{STEPS}{OUTBOX}{QUEUE}{_FENCES_IF_ALLOWED}{_RUNS_IF_ALLOWED}
+SETUP: Final = f"""{BRANCHES}{_RESTORE_ID}{STEPS}{OUTBOX}{QUEUE}{_FENCES_IF_ALLOWED}\
+{_RUNS_IF_ALLOWED}
 do $$ declare creator text; begin{_LOCK}
     if has_schema_privilege('raftcoord', 'create with grant option') then{_SHARE_SCHEMA}
     end if;

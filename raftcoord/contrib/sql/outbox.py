@@ -226,9 +226,7 @@ def _saga(
     if key is not None:
         text = "key applies only to a Saga; with URLs, the call returns a new key"
         raise Malformed(text, field="key", allowed="only with a Saga")
-    return Outgoing(
-        new_key(prefix), "saga", _saga_request(urls, meta, options), _order_name(order)
-    )
+    return Outgoing(new_key(prefix), "saga", _saga_request(urls, meta, options), _order_name(order))
 
 
 def _run_request(saga: Saga, meta: Any, key: str | None, row_key: str) -> dict[str, Any]:
