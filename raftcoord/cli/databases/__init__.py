@@ -1,6 +1,6 @@
-"""`raftcoord tx recover` and `tx backlog`, and their connections to the user's databases.
+"""`raftcoord tx recover`, `tx backlog` and `tx status`, and their connections to databases.
 
-- `recover`, `backlog`: the commands.
+- `recover`, `backlog`, `status`: the commands.
 - `following`: the schedule of a recovery that runs as a service, also in `raftcoord worker`.
 - `dsn`: chooses the database by `--dsn`.
 - `urls`: splits the value of `--dsn`.

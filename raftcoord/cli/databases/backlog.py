@@ -2,25 +2,27 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import json
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftcoord.cli.databases.base import CannotConnect
-from raftcoord.cli.databases.dsn import (
-    FORMS,
-    NO_DATABASE,
-    database_of,
-    exit_with,
-    reject_extra_arguments,
-)
-from raftcoord.cli.shared.common import AS_JSON, duration, fail, getter, show, warn
-from raftcoord.errors import RaftcoordError
+from raftcoord.cli.databases.dsn import FORMS, exit_with, reading, reject_extra_arguments
+from raftcoord.cli.databases.status import local_time
+from raftcoord.cli.shared.common import AS_JSON, duration, getter, show, warn
 
 if TYPE_CHECKING:
     from raftcoord.contrib.sql.backlog import Report
 
 NEEDS_HELP = 1
+_LOST: dict[str, Callable[[Any], object]] = {
+    "lost run": getter("key"),
+    "found": lambda run: local_time(run["lost"]),
+    "was": getter("state_when_lost"),
+    "step": getter("step"),
+    "signals": lambda run: json.dumps(run["signals"], ensure_ascii=False),
+}
 
 
 @click.command(context_settings={"allow_extra_args": True})
@@ -28,7 +30,7 @@ NEEDS_HELP = 1
 @click.option(
     "--max-age",
     type=duration(),
-    help="Exit with status 1 if the age is greater, or if a row is rejected.",
+    help="Exit with status 1 if the age is greater, a row is rejected, or a run is lost.",
 )
 @AS_JSON
 def backlog(dsns: tuple[str, ...], max_age: float | None, as_json: bool) -> None:
@@ -38,30 +40,32 @@ def backlog(dsns: tuple[str, ...], max_age: float | None, as_json: bool) -> None
     The age is the seconds for which the relay is behind. Rows that it holds back because their
     saga's window is full count as ready, and raise the age. A slow run or a rejected row does not.
 
-    The command needs only SELECT on the outbox, and neither the relay nor the cluster. Pass a
+    If runs of a Saga with db= are lost, it also shows their number, and the first 100 with their
+    signals. That needs SELECT on the table of runs.
+
+    Otherwise it needs only SELECT on the outbox, and neither the relay nor the cluster. Pass a
     password as for `tx recover`. Exit status 69 if the database cannot be read.
     """
     reject_extra_arguments()
     if len(set(dsns)) > 1:
         warn("only the last --dsn is read: run this command once for each database")
     from raftcoord.contrib.sql.backlog import report
+    from raftcoord.contrib.sql.runs import inspection
 
-    try:
-        database = database_of(dsns[-1], detect_dead_host=True)
-        try:
-            with database.connect() as connection:
-                found = report(connection)
-        except (database.error, CannotConnect) as error:
-            exit_with(f"cannot read the outbox: {database.one_line(error)}", NO_DATABASE)
-    except RaftcoordError as error:
-        fail(error)
-    counts = found.backlog._asdict()
-    show(counts, as_json, {name: getter(name) for name in counts})
-    if max_age is not None and (problems := _problems(found, max_age)):
+    with reading(dsns[-1], "the outbox") as connection:
+        found = report(connection)
+        lost = inspection.lost(connection)
+    counts = found.backlog._asdict() | ({"lost": lost.total} if lost.total else {})
+    columns = {name: getter(name) for name in counts}
+    show(counts | ({"lost_runs": lost.runs} if lost.total else {}), as_json, columns)
+    if lost.total and not as_json:
+        click.echo()
+        show(lost.runs, as_json, _LOST)
+    if max_age is not None and (problems := _problems(found, lost.total, max_age)):
         exit_with("; ".join(problems), NEEDS_HELP)
 
 
-def _problems(found: Report, max_age: float) -> list[str]:
+def _problems(found: Report, lost: int, max_age: float) -> list[str]:
     """Return the reasons for which the check fails."""
     problems = []
     if found.held_age > max_age:
@@ -81,5 +85,11 @@ def _problems(found: Report, max_age: float) -> list[str]:
         problems.append(
             f"{found.backlog.rejected} rows are rejected: read the reason in the outbox's column"
             " `error` or in the relay's log, and fix the cause or delete the row"
+        )
+    if lost:
+        problems.append(
+            f"{lost} runs are lost, because neither the outbox nor the cluster will continue them:"
+            " read each with `raftcoord tx status`, finish or undo its work by hand, and then"
+            " delete its row from the table of runs"
         )
     return problems

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import re
 import sys
-from typing import NoReturn
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, NoReturn
 
 import click
 
 from raftcoord.cli.databases import urls
-from raftcoord.cli.databases.base import Database, invalid
-from raftcoord.cli.shared.common import warn
+from raftcoord.cli.databases.base import CannotConnect, Database, invalid
+from raftcoord.cli.shared.common import fail, warn
+from raftcoord.errors import RaftcoordError
 
 NO_DATABASE = 69
 NO_PACKAGE = 64
@@ -30,6 +33,20 @@ def reject_extra_arguments() -> None:
     context = click.get_current_context()
     if context.args:
         raise click.UsageError("Got unexpected extra arguments. Put --dsn in quotes.", context)
+
+
+@contextmanager
+def reading(dsn: str, subject: str) -> Iterator[Any]:
+    """Connect for a block that reads `subject`. After an error, print it and exit."""
+    try:
+        database = database_of(dsn, detect_dead_host=True)
+        try:
+            with database.connect() as connection:
+                yield connection
+        except (database.error, CannotConnect) as error:
+            exit_with(f"cannot read {subject}: {database.one_line(error)}", NO_DATABASE)
+    except RaftcoordError as error:
+        fail(error)
 
 
 def database_of(dsn: str, *, detect_dead_host: bool = False, option: str = "--dsn") -> Database:

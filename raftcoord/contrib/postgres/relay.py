@@ -43,10 +43,10 @@ where key = any(%s)
 """
 
 
-def has_table(db: Preparing, table: str) -> bool:
-    """Return whether one of the library's tables exists, and the role may delete its rows."""
-    query = "select has_table_privilege(to_regclass(%s), 'delete')"
-    return db.query_alone(query, f"raftcoord.{table}") == [(True,)]
+def has_table(db: Preparing, table: str, *, right: str = "delete") -> bool:
+    """Return whether one of the library's tables exists, and the role has this right on it."""
+    query = "select has_table_privilege(to_regclass(%s), %s::text)"
+    return db.query_alone(query, f"raftcoord.{table}", right) == [(True,)]
 
 
 def now_if_used(db: Preparing, table: str) -> Moment | None:

@@ -226,8 +226,8 @@ _RUN_COLUMNS: Final = """
         state text not null, place int not null, step text not null, reason text not null,
         error text not null, signals text not null, results text not null,
         deadline double precision, began double precision not null, at double precision not null,
-        ended double precision, lost double precision"""
-_FINISH_RUNS: Final = f"""create index on raftcoord.runs (id) where ended is null;
+        checked double precision not null, ended double precision, lost double precision"""
+_FINISH_RUNS: Final = f"""create index on raftcoord.runs (checked) where ended is null;
     create index on raftcoord.runs (ended) where ended is not null;
     create index on raftcoord.runs (lost) where lost is not null;{_share_table("runs")}"""
 RUNS: Final = _if_missing("runs", _RUN_COLUMNS, _FINISH_RUNS)

@@ -96,6 +96,7 @@ class Postgres(Driver):
     runs_table = "raftcoord.runs"
     now = "date_part('epoch', clock_timestamp())"
     for_update = "for update"
+    skip_locked = "for update skip locked"
 
     @abstractmethod
     async def run(self, query: LiteralString, *values: object) -> Rows:

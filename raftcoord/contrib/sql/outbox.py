@@ -226,9 +226,7 @@ def _saga(
     if key is not None:
         text = "key applies only to a Saga; with URLs, the call returns a new key"
         raise Malformed(text, field="key", allowed="only with a Saga")
-    return Outgoing(
-        new_key(prefix), "saga", _saga_request(urls, meta, options), _order_name(order)
-    )
+    return Outgoing(new_key(prefix), "saga", _saga_request(urls, meta, options), _order_name(order))
 
 
 def _run_request(saga: Saga, meta: Any, key: str | None, row_key: str) -> dict[str, Any]:
@@ -239,7 +237,8 @@ def _run_request(saga: Saga, meta: Any, key: str | None, row_key: str) -> dict[s
     options: dict[str, Any] = {"timeout": new.timeout, "retention": retention}
     options |= {name: value for name, value in new.options.items() if value is not None}
     full_key = fields.name("key", options.pop("key"))
-    return _saga_request(new.urls, meta, options) | {"key": full_key}
+    request = _saga_request(new.urls, meta, options) | {"key": full_key}
+    return request if row_database_of(saga) is None else request | {run_keys.HAS_ROW: True}
 
 
 def _check_key(saga: Saga, key: str | None) -> None:

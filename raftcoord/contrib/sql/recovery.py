@@ -28,6 +28,7 @@ from raftcoord.contrib.sql.operations.parts import (
     locations_in,
 )
 from raftcoord.contrib.sql.operations.portable import Portable
+from raftcoord.contrib.sql.runs import audit
 from raftcoord.contrib.sql.two_phase.stages import acknowledge, acknowledge_abort
 from raftcoord.errors import Forbidden, Forgotten, Malformed, OutcomeLost, UnknownTransaction
 from raftcoord.shared import arguments
@@ -43,7 +44,7 @@ class Part(NamedTuple):
     The outcome is one of:
 
     - `committed`, `rolled back`: the part is finished.
-    - `sent`: the cluster has accepted the message or saga.
+    - `sent`: the cluster has accepted the message, saga, signal or cancel.
     - `duplicate`: the row has begun nothing, because its `key` names an earlier run of the `Saga`.
       If an interrupted attempt of this row may have begun that run, the outcome is `sent`.
     - `open`: the transaction is undecided. A later pass finishes the part.
@@ -63,7 +64,8 @@ class Part(NamedTuple):
     Attributes:
         gid: name of the part, or key of the message.
         transaction: id of the transaction; 0 for a rejected message.
-        participant: name of the participant, or the receivers of a sent message.
+        participant: name of the participant, the receivers of a sent message, the wait of a
+            signal, or `cancel`.
         outcome: see above.
     """
 
@@ -90,6 +92,9 @@ def recover(
 
     Rows of a `Saga` whose window in the cluster is full stay in the outbox, and are not in the
     result. A later call passes them on, once workers have finished some of its runs.
+
+    For a `Saga` with `db=`, the call also passes on signals and cancels, marks the runs that are
+    `lost`, and deletes the rows of runs 35 days after their end.
 
     Each committed part leaves a marker row for some days, by which the relay tells it from a part
     that was rolled back by hand. The relay deletes only the markers of its own cluster, and the
@@ -190,7 +195,8 @@ class Recovery:
             found += [Part(key, 0, "", "rejected") for key in records.rejections()]
         if self._slices is None:
             old_steps = clean_up.steps(client, records, self._key_prefix)
-            self._slices = chain(old_markers, clean_up.orders(records), old_steps)
+            runs = audit.slices(client, records)
+            self._slices = chain(old_markers, clean_up.orders(records), old_steps, runs)
         return found
 
     def deliver(self, wait: float) -> list[Part]:
@@ -200,7 +206,7 @@ class Recovery:
         return [Part(*message) for message in sent]
 
     def clean_up(self) -> bool:
-        """Delete one slice of old rows. Return whether more may be left."""
+        """Delete one slice of old rows, or check one of runs. Return whether more may be left."""
         if self._slices is not None:
             with self._reporting_loss():
                 for _ in self._slices:

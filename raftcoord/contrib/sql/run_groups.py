@@ -25,11 +25,14 @@ from raftcoord.client import Client, Misused, extensions
 from raftcoord.client.sagas.beginning import NewRun, begin_run
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.contrib.sql.operations.records import BATCH, ClaimedRow
-from raftcoord.contrib.sql.run_keys import asks_to_remember, may_wait
+from raftcoord.contrib.sql.run_keys import HAS_ROW, asks_to_remember, may_wait
 from raftcoord.errors import LimitReached, Malformed, OutcomeUnknown, RaftcoordError
 
 GROUP: Final = BATCH // 4
 """Rows that are marked and sent at once. A row of a backlog then costs 0.04 log entries."""
+AWAITS_UPGRADE: Final = "the row waits for an upgrade: "
+UNREADABLE: Final = "the column arguments is unreadable"
+"""Starts of the column `error`. Every release writes the second for a row of a newer one."""
 
 
 class Unsent(NamedTuple):
@@ -110,7 +113,7 @@ async def _begin_all(
 
 async def _begin(connection: ClusterConnection, attempt: Attempt, *, in_doubt: bool) -> None:
     row, request = attempt.unsent
-    options: Any = {name: request[name] for name in request.keys() - {"urls", "timeout"}}
+    options: Any = {name: request[name] for name in request.keys() - {"urls", "timeout", HAS_ROW}}
     if remember := asks_to_remember(request):
         del options["retention"]
     new = NewRun(
@@ -139,4 +142,4 @@ async def _begin(connection: ClusterConnection, attempt: Attempt, *, in_doubt: b
 def unreadable(why: str) -> Malformed:
     """Return the rejection of a row whose arguments this version cannot use."""
     advice = "upgrade the recovery if a newer version added the row, otherwise correct or delete it"
-    return Malformed(f"the column arguments is unreadable ({why}): {advice}")
+    return Malformed(f"{UNREADABLE} ({why}): {advice}")

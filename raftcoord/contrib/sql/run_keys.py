@@ -15,6 +15,9 @@ REMEMBER: Final = (TransactionBounds.RETENTION + 1) / 1000
 """The `retention` that stands for `remember`. It is a millisecond more than the default."""
 LONG_RETENTION: Final = 7 * 86_400
 """Seconds. They cover a webhook's repeats of three days, and a wait of four."""
+HAS_ROW: Final = "has_row"
+"""The further argument of a run whose saga has `db=`. A relay of 0.8.0 rejects such a row, and
+so leaves it to a newer one. It would otherwise begin the run even at a node of 0.8.0."""
 _UUID_LENGTH: Final = 36
 
 

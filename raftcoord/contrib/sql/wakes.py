@@ -13,14 +13,17 @@ A wake has these arguments:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import quote
 
 from raftcoord.client import Client, extensions
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import Forgotten, OutcomeLost, TransactionDecided, VoteConflict
+
+_A = TypeVar("_A")
+_R = TypeVar("_R")
 
 
 async def run_named(connection: ClusterConnection, key: str) -> dict[str, Any] | None:
@@ -32,28 +35,26 @@ async def run_named(connection: ClusterConnection, key: str) -> dict[str, Any] |
     return next(iter(response.value["transactions"]), None)
 
 
-def wake_together(
-    client: Client, requests: Sequence[Mapping[str, Any]]
-) -> list[int | BaseException | None]:
-    """Send wakes concurrently, so that they share a log entry.
+def together(
+    client: Client, send: Callable[[ClusterConnection, _A], Awaitable[_R]], arguments: Sequence[_A]
+) -> list[_R | BaseException]:
+    """Call `send` concurrently with each argument, and return each result or error.
 
-    Returns:
-        For each wake, the id of its run; None if it had nothing left to do; or its error.
+    Writes that arrive together share a log entry.
     """
     connection = extensions.connection_in_background(client)
 
-    async def wake_all() -> list[int | BaseException | None]:
-        wakes = (_wake(connection, request) for request in requests)
-        return await asyncio.gather(*wakes, return_exceptions=True)
+    async def send_all() -> list[_R | BaseException]:
+        calls = (send(connection, argument) for argument in arguments)
+        return await asyncio.gather(*calls, return_exceptions=True)
 
-    return extensions.run_in_background(client, wake_all())
+    return extensions.run_in_background(client, send_all())
 
 
-async def _wake(connection: ClusterConnection, request: Mapping[str, Any]) -> int | None:
+async def wake(connection: ClusterConnection, request: Mapping[str, Any]) -> int | None:
+    """Send a wake. Return the id of its run, or None if the run is gone or already decided."""
     view = await run_named(connection, request["key"])
-    if view is None or view["decision"] is not None:
-        return None
-    if view.get("uid") != request.get("uid", view.get("uid")):
+    if view is None or view["decision"] is not None or view.get("uid") != request["uid"]:
         return None
     target = f"/v1/transactions/{view['id']}"
     with suppress(TransactionDecided, VoteConflict, Forgotten, OutcomeLost):

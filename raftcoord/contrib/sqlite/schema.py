@@ -25,7 +25,7 @@ _COLUMNS: Final = {
         "id text primary key, origin text not null, digest text not null, uid text,"
         " state text not null, place integer not null, step text not null, reason text not null,"
         " error text not null, signals text not null, results text not null, deadline real,"
-        " began real not null, at real not null, ended real, lost real"
+        " began real not null, at real not null, checked real not null, ended real, lost real"
     ),
 }
 _INDEXES: Final = (
@@ -34,7 +34,7 @@ _INDEXES: Final = (
     "raftcoord_outbox_place on raftcoord_outbox (name, place)",
     "raftcoord_outbox_rejected on raftcoord_outbox (at) where error is not null",
     "raftcoord_order_names_at on raftcoord_order_names (at)",
-    "raftcoord_runs_ended on raftcoord_runs (ended)",
+    "raftcoord_runs_ended on raftcoord_runs (ended, checked)",
     "raftcoord_runs_lost on raftcoord_runs (lost) where lost is not null",
 )
 

@@ -61,8 +61,6 @@ class Portable(Driver):
 
     steps_table = "raftcoord_steps"
     runs_table = "raftcoord_runs"
-    skip_locked: ClassVar[str]
-    """SQL like `for_update` that omits the rows which another transaction has locked."""
     on_conflict: ClassVar[str]
     """SQL between an insert and its assignments for an existing `{key}`."""
 

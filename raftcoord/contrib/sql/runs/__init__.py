@@ -4,4 +4,6 @@
 - `table`: the row's columns, and their SQL.
 - `calls`: `signal`, `cancel` and `status`, on the application's connection.
 - `workers`: a worker's operations, each in a transaction of its own.
+- `audit`: the relay marks lost rows, and deletes old ones.
+- `inspection`: what `tx status` and `tx backlog` show.
 """

@@ -202,7 +202,8 @@ async def _apply(db: Driver, event: _Event) -> None:
         # The row comes first. In MySQL and SQLite, a transaction can commit after a failed
         # statement. A missing message then only delays the run, but one without the row would lie.
         if rules.must_wake(before, after):
-            await db.add(Outgoing(new_key(""), "wake", {"key": event.key, **event.wake}, None))
+            request = {"key": event.key, "uid": after.uid, **event.wake}
+            await db.add(Outgoing(new_key(""), "wake", request, None))
 
 
 async def poll(db: Driver, key: str, seconds: float) -> Status | None:
@@ -220,7 +221,7 @@ async def poll(db: Driver, key: str, seconds: float) -> Status | None:
             )
             raise Misused(text, reason="in-transaction")
         while (row := await (_read_alone if is_idle else _read)(db, key)) is not None:
-            found = _status_of(row)
+            found = status_of(row)
             left = deadline - time.monotonic()
             if left <= 0 or found.state not in ("queued", "running", "waiting"):
                 return found
@@ -248,7 +249,8 @@ async def _read_alone(db: Driver, key: str) -> Row | None:
             begin_hooks.mark_due(wrapper)
 
 
-def _status_of(row: Row) -> Status:
+def status_of(row: Row) -> Status:
+    """Return what the application sees of a row."""
     # The cluster can still abort a run that is `committing`, at its timeout or for an operator.
     state = "running" if row.state == "committing" else row.state
     return Status(

@@ -5,8 +5,9 @@ They are the attributes of `rules.Row`, with these differences:
 - `id` is the `key`, as `stored_key` returns it.
 - `step`, `signals`, `reason`, `error` and `results` are JSON in ASCII.
 - `at` is when the row was last written, other than by a relay.
+- `checked` is when the row was added, or last checked by a relay; see `audit`.
 
-`ended` and `lost` are indexed. Call the functions here inside `Driver.explaining_runs`.
+`ended`, `checked` and `lost` are indexed. Call the functions here inside `Driver.explaining_runs`.
 """
 
 from __future__ import annotations
@@ -38,8 +39,8 @@ async def insert(db: Driver, key: str, *, origin: str, digest: str) -> Row:
     values = _encoded(Row(key, origin=origin, digest=digest, began=0))
     del values["began"]
     row = (
-        f"{db.runs_table} (id, {', '.join(values)}, began, at)"
-        f" values (%s, {'%s, ' * len(values)}{db.now}, {db.now})"
+        f"{db.runs_table} (id, {', '.join(values)}, began, at, checked)"
+        f" values (%s, {'%s, ' * len(values)}{db.now}, {db.now}, {db.now})"
     )
     await db.insert_run(row, stored_key(key), *values.values())
     return (await lock(db, key))[0]
