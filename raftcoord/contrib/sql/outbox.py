@@ -237,7 +237,8 @@ def _run_request(saga: Saga, meta: Any, key: str | None, row_key: str) -> dict[s
     options: dict[str, Any] = {"timeout": new.timeout, "retention": retention}
     options |= {name: value for name, value in new.options.items() if value is not None}
     full_key = fields.name("key", options.pop("key"))
-    return _saga_request(new.urls, meta, options) | {"key": full_key}
+    request = _saga_request(new.urls, meta, options) | {"key": full_key}
+    return request if row_database_of(saga) is None else request | {run_keys.HAS_ROW: True}
 
 
 def _check_key(saga: Saga, key: str | None) -> None:
