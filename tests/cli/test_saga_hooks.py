@@ -7,6 +7,7 @@ import pytest
 
 from raftcoord.cli.transactions import saga_runs
 from raftcoord.client import Saga, StepRefused
+from raftcoord.client.extensions import request
 from raftcoord.errors import StateError
 from tests.cli.helpers import Cli, lines
 from tests.client.harness import WAIT_TIMEOUT, InspectedCluster
@@ -101,8 +102,25 @@ def test_a_hanging_hook_is_shown_and_is_not_forgotten(cli, client, decision):
 
 
 @each_decision
-def test_a_hook_that_refused_stays_visible(cli, client, decision):
-    begin(client, decision, raising(StepRefused("no address"))).work(client, once=True)
-    assert row(cli).endswith(f"{HOOKS[decision]} refused")
+def test_a_hook_that_refuses_is_failing_until_it_returns(cli, client, decision):
+    errors = [StepRefused("no address")]
+    saga = begin(client, decision, lambda message: errors and raising(errors.pop())(message))
+    saga.work(client, once=True)
+    assert row(cli).endswith("failing")
+    saga.work(client, once=True)
+    assert not row(cli).endswith("refused")
     shown = cli.run("tx", "show", KEY)
-    assert (f"{HOOKS[decision]}: hook, refused" in shown, "no address" in shown) == (True, True)
+    assert (f"{HOOKS[decision]}: hook, done" in shown, "no address" in shown) == (True, True)
+
+
+@each_decision
+def test_a_hook_that_an_older_worker_has_ended_as_refused_stays_visible(cli, client, decision):
+    saga = begin(client, decision, raising(OSError()))
+    saga.work(client, once=True)
+    run, hook = saga.get(client, "1"), HOOKS[decision]
+    body = {"participant": hook, "decision": decision, "error": "StepRefused: no address"}
+    request(client, "POST", f"/v1/transactions/{run.id}/failures", body)
+    run.acknowledge(hook)
+    assert row(cli).endswith(f"{hook} refused")
+    shown = cli.run("tx", "show", KEY)
+    assert (f"{hook}: hook, refused" in shown, "no address" in shown) == (True, True)

@@ -38,7 +38,7 @@ from pathlib import Path
 from raftcoord.client import Saga
 from raftcoord.contrib import sql
 
-order = Saga("order")
+order = Saga("order", settle=0.1)
 
 def pass_fault(place):
     if Path("faults", f"{{place}}.fail").exists():

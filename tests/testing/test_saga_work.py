@@ -10,12 +10,13 @@ from typing import Any
 
 import aiosqlite
 import pytest
-from sqlalchemy import StaticPool, create_engine, text
+from sqlalchemy import NullPool, StaticPool, create_engine, text
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftcoord.client import Client, Message, Misused, Saga, StepRefused
 from raftcoord.contrib import sql
 from raftcoord.errors import Malformed
+from raftcoord.testing import MemoryCluster
 from raftcoord.testing.plugin import raftcoord_client, raftcoord_cluster, raftcoord_work
 from tests.testing.user_project import run_pytest
 
@@ -122,6 +123,41 @@ def decisions(client: Client, saga: Saga, keys: str) -> list[str | None]:
     """Return the decision of each run, or None unless the run is finished."""
     runs = [saga.get(client, key) for key in keys]
     return [run.decision if run and run.finished else None for run in runs]
+
+
+def test_a_second_undo_directly_follows_the_first(
+    raftcoord_work: Work, raftcoord_client: Client
+) -> None:
+    saga, undos = Saga("checkout", vote_attempts=1), list[Message]()
+    saga.step(lambda message: 1 / 0, name="charge").undo(undos.append)
+    saga.start(raftcoord_client, key="a")
+    raftcoord_work(saga)
+    assert (decisions(raftcoord_client, saga, "a"), len(undos)) == (["abort"], 2)
+
+
+@pytest.mark.parametrize("is_async", [False, True], ids=["plain-db", "async-db"])
+def test_a_wait_ends_in_the_call_after_its_signal_cancel_or_timeout(
+    raftcoord_work: Work,
+    raftcoord_cluster: MemoryCluster,
+    raftcoord_client: Client,
+    connect: Connect,
+    tmp_path: Path,
+    is_async: bool,
+) -> None:
+    engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/shop.db", poolclass=NullPool)
+    saga = Saga("checkout", db=sql.Database(engine if is_async else connect))
+    saga.wait_for("paid", timeout=1800)
+    for key in "abc":
+        place(connect, saga, key)
+    raftcoord_work(saga)
+    with closing(connect()) as db, db:
+        sql.signal(db, saga, "a", "paid", "pay-1")
+        sql.cancel(db, saga, "b")
+    raftcoord_work(saga)
+    assert decisions(raftcoord_client, saga, "abc") == ["commit", "abort", None]
+    raftcoord_cluster.advance(1800)
+    raftcoord_work(saga)
+    assert decisions(raftcoord_client, saga, "c") == ["abort"]
 
 
 @pytest.mark.parametrize("is_async_test", [False, True], ids=["plain-test", "async-test"])

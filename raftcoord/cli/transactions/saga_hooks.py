@@ -8,7 +8,7 @@ from raftcoord.shared.saga_hooks import is_hook, is_hook_of
 
 Record = Mapping[str, Any]
 _REFUSAL: Final = re.compile(r"[\w.]*\bStepRefused\b")
-"""Start of the failure that a worker records before it acknowledges a hook that has refused."""
+"""Start of the failure with which a worker of 0.8.0 ends a hook that has refused."""
 
 
 def current_step(record: Record) -> str | None:

@@ -45,6 +45,7 @@ class StepDatabase(ABC):
     def _in_thread(self, blocking: StepFunction) -> StepFunction:
         """Return a coroutine function that makes a blocking call outside the event loop."""
 
+    @abstractmethod
     def _run_rows(self, *, in_loop: bool) -> RunRows:
         """Return the rows of the runs of a `Saga` that has this database. Opens no connection.
 
@@ -52,7 +53,6 @@ class StepDatabase(ABC):
             in_loop: the worker has an `AsyncClient`, so a blocking source must work `_in_thread`.
                 Otherwise the coroutines run without an event loop, and must never suspend.
         """
-        raise NotImplementedError
 
     @abstractmethod
     def check_relay(self) -> None:

@@ -84,7 +84,7 @@ class RowCalls:
             text = "the row of %s belongs to an earlier run, so run %d ends without any function"
             _log.warning(text, key, saga.id)
             return NOT_ADMITTED
-        except Exception as error:  # raised by any driver
+        except Exception as error:  # noqa: BLE001  # raised by any driver
             subject = subject_of(name, saga.decision)
             _log.exception("cannot update the row of %s for %s; retrying", key, subject)
             await self._report(saga, name, error)

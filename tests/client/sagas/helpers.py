@@ -15,13 +15,14 @@ class Order(Saga):
     """Saga that records its calls: `x` for step x, and `X` for its undo.
 
     Args:
+        options: of the `Saga`. It has a second undo only if they include `settle`.
         script: by call, the values, exceptions or functions for its first attempts.
     """
 
     def __init__(
         self, steps: str = "xbc", name: str = "an ä+order", options: Any = (), **script: list[Any]
     ) -> None:
-        super().__init__(name, **{"timeout": 10, **dict(options)})
+        super().__init__(name, **{"timeout": 10, "settle": 0, **dict(options)})
         self.calls, self.script = "", script
         for one in steps:
             self.step(self.call, name=one).undo(self.call)

@@ -217,7 +217,7 @@ def test_a_failing_undo_does_not_delay_those_that_a_dead_process_left(
     def refuse(message: Message) -> None:
         raise StepRefused
 
-    saga = Saga("order", retry_interval=600)
+    saga = Saga("order", retry_interval=600, undo="overtake")
     saga.step(lambda message: None, name="a").undo(undo)
     saga.step(refuse, name="b").undo(undo)
     with pytest.raises(SystemExit):

@@ -66,16 +66,17 @@ def test_on_abort_runs_although_no_worker_had_taken_the_run(cluster, client, rea
 
 @pytest.mark.parametrize(
     ("hook", "steps", "calls"),
-    [("(on_commit) m", [], "xbMN"), ("(on_abort) z", [StepRefused()], "xXZ")],
+    [("(on_commit) m", [], "xbMNM"), ("(on_abort) z", [StepRefused()], "xXZZ")],
 )
-def test_refusing_hook_ends_with_a_record(driver, caplog, hook, steps, calls):
+def test_refusing_hook_is_reported_and_retried(driver, caplog, hook, steps, calls):
     async def scenario(d):
         order = Hooked(x=list(steps), **{hook[-1].upper(): [StepRefused("no address")]})
         run = await d.call(order.run(d.client, wait=0))
-        await d.call(run.wait(0))
-        assert (order.calls, run.finished, run.refused_by) == (calls, True, "x" if steps else None)
+        assert (run.finished, run.refused_by) == (False, "x" if steps else None)
         assert "no address" in run.attempts[hook][-1]["text"]
         assert "no address" in caplog.text
+        await d.call(order.work(d.client, once=True))
+        assert (order.calls, await d.call(run.wait(0, until="finished"))) == (calls, run.decision)
 
     driver.run(scenario)
 

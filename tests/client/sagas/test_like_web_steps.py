@@ -87,7 +87,7 @@ class Shop(ExitStack):
         """Begin the run `KEY`. Two workers continue one of Python steps."""
         if self.kind == "web":
             return self.client.saga(dict.fromkeys(steps, self.url), meta=meta, key=KEY, **options)
-        saga = Saga("order", **options)
+        saga = Saga("order", settle=0, **options)
         for name in steps:
             saga.step(self.call, name=name).undo(self.call)
         run = saga.run(self.client, meta, key="42", wait=0)

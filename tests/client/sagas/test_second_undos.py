@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftcoord.client import Malformed, StepRefused
+from raftcoord.client import Malformed, Saga, StepRefused
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.errors import UpgradeUnfinished
 from tests.client.sagas.helpers import Hooked, finish, working
@@ -10,7 +10,9 @@ from tests.client.sagas.helpers import Hooked, finish, working
 
 def unsure(options=(), **script):
     """Return a saga that aborts without the outcome of its step b."""
-    return Hooked(options={"vote_attempts": 1, **dict(options)}, b=[TimeoutError()], **script)
+    return Hooked(
+        options={"vote_attempts": 1, "settle": 120, **dict(options)}, b=[TimeoutError()], **script
+    )
 
 
 def test_only_finished_waits_for_the_second_undo(driver):
@@ -39,6 +41,20 @@ def test_a_worker_undoes_the_effect_that_lands_after_the_first_undo(cluster, cli
     assert (order.calls, charges) == ("xbBXZB", [])
 
 
+def test_the_default_is_120_seconds(client):
+    undos, order = [], Saga("order", vote_attempts=1)
+    order.step(lambda _: 1 / 0, name="charge").undo(undos.append)
+    run = order.run(client)
+    assert client.transaction_state(run.id)["participants"]["charge"]["pause"] == 120
+    assert [message.step_outcome for message in undos] == ["unknown"]
+
+
+def test_a_step_without_an_undo_leaves_nothing_to_settle(client):
+    order = Saga("order", vote_attempts=1)
+    order.step(lambda _: 1 / 0, name="look")
+    assert order.run(client).finished
+
+
 def test_a_failing_second_undo_is_retried_and_has_no_third(client):
     order = unsure(B=[None, OSError()])
     run = order.start(client)
@@ -58,7 +74,7 @@ def test_a_failed_first_undo_does_not_count(client):
 
 
 def test_a_known_outcome_or_settle_0_needs_no_second_undo(client):
-    for order in Hooked(b=[StepRefused()]), unsure({"settle": 0}):
+    for order in Hooked(options={"settle": 120}, b=[StepRefused()]), unsure({"settle": 0}):
         assert (order.run(client).finished, order.calls) == (True, "xbBXZ")
 
 

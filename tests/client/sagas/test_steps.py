@@ -38,7 +38,7 @@ def test_failures_are_retried_and_refusals_undone(driver: Driver) -> None:
             assert run.results == {"x": 7, "b": [{"n": 1}, {"x": 7}]}
         order = Order("xbcd", c=[StepRefused("no")], B=[OSError(), StepRefused()])
         run = await d.call(order.run(d.client))
-        assert (order.calls, run.refused_by, run.results) == ("xbcCBXBB", "c", {"c": "no"})
+        assert (order.calls, run.refused_by, run.results) == ("xbcCBBBX", "c", {"c": "no"})
         assert run.finished
 
     driver.run(scenario)
@@ -154,11 +154,11 @@ def test_a_removed_step_is_never_skipped(
     assert "no step or hook 'b'" in caplog.text
     run.rollback()
     new.work(client, once=True)
-    assert (run.wait(0, until="finished"), new.calls) == (None, "X")
+    assert (run.wait(0, until="finished"), new.calls) == (None, "")
     new.step(name="b", retired=True)(new.call).undo(new.call)
     new.work(client, once=True)
     new.run(client)
-    assert (run.wait(0, until="finished"), new.calls) == ("abort", "XBnxc")
+    assert (run.wait(0, until="finished"), new.calls) == ("abort", "BXnxc")
 
 
 def test_a_forgotten_undo_is_not_retried(client: Client) -> None:
@@ -203,7 +203,7 @@ def test_failures_are_recorded_and_count_across_workers(
     )
     run = order.run(client, wait=0)
     order.work(client, once=True)
-    assert (run.wait(0), run.reason, order.calls) == ("abort", "attempts", "xbbBX")
+    assert (run.wait(0), run.reason, order.calls) == ("abort", "attempts", "xbbB")
     assert [(one["decision"], one["text"][:23]) for one in run.attempts["b"]] == [
         *[(None, r"OSError: gateway \ud800")] * 2,
         ("abort", "KeyError: 7"),
@@ -218,9 +218,23 @@ def test_a_long_error_leaves_room_for_its_note(client: Client) -> None:
     assert attempt["text"].endswith("x\nrun recovery")
 
 
-def test_no_undo_overtakes_a_failing_one_in_order(client: Client) -> None:
-    order = Order(c=[StepRefused()], B=[OSError(), OSError()], options={"undo": "in_order"})
-    assert (order.run(client).finished, order.calls) == (True, "xbcCBBBX")
+def test_an_undo_overtakes_a_failing_one_on_request(client: Client) -> None:
+    order = Order(c=[StepRefused()], B=[OSError(), OSError()], options={"undo": "overtake"})
+    assert (order.run(client).finished, order.calls) == (True, "xbcCBXBB")
+
+
+def test_a_refusal_is_a_warning_only_in_a_worker(
+    client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "raftcoord.sagas")
+    order = Order(name="order", b=[StepRefused("sold out")] * 2)
+    order.run(client, key="1")
+    order.start(client, key="2")
+    order.work(client, once=True)
+    assert [(one.levelname, one.getMessage()) for one in caplog.records] == [
+        ("INFO", "step b of steps/order/1 has refused: 'sold out'"),
+        ("WARNING", "step b of steps/order/2 has refused: 'sold out'"),
+    ]
 
 
 def test_stuck_sagas_do_not_block_the_worker(

@@ -37,7 +37,7 @@ class Shop:
 
     def saga(self, wait=(), **script):
         """Return a saga with the step x, the wait `paid` unless `wait` is None, and the step b."""
-        order = Hooked("x", options={"db": self.db}, **script)
+        order = Hooked("x", options={"db": self.db, "settle": 120}, **script)
         if wait is not None:
             order.wait_for("paid", timeout=5, **dict(wait))
         order.step(order.call, name="b").undo(order.call)
@@ -137,7 +137,9 @@ def test_advancing_the_cluster_ends_a_wait(cluster, shop, optional, state, calls
         run.retry()
         cluster.advance(HOUR / 2)
     assert (shop.work(order), order.calls, seen[0].results) == (state, calls, {})
-    assert (seen[0].reason, seen[0].refused_by) == ((None, None) if optional else ("timeout", "paid"))
+    assert (seen[0].reason, seen[0].refused_by) == (
+        (None, None) if optional else ("timeout", "paid")
+    )
 
 
 def test_a_worker_ends_a_wait_by_itself(client, shop):
@@ -193,7 +195,9 @@ def test_a_second_run_of_a_key_ends_without_any_function(shop):
     with MemoryCluster() as restored, restored.client() as shop.client:
         begin = begin_run(shop.client._core.connection, new_run(order, None, "1"))
         run = shop.client.attach(shop.client._core.background.run(begin)["id"])
-        assert (shop.work(order), order.calls, finish(run)) == ("waiting", "x", "abort")
+        for _ in range(2):
+            assert (shop.work(order), order.calls) == ("waiting", "x")
+        assert run.wait(0, until="finished") == "abort"
 
 
 def test_a_run_keeps_what_it_began_with_when_db_and_a_wait_are_added(client, shop):

@@ -96,7 +96,6 @@ def logged_errors(caplog: pytest.LogCaptureFixture) -> list[BaseException | None
     ("errors", "decision", "functions"),
     [
         ({}, "commit", "reserve charge ship"),
-        ({"ship": [StepRefused()]}, "commit", "reserve charge ship"),
         (ABORTING, "abort", "reserve charge refund release cancel"),
     ],
 )
@@ -122,6 +121,7 @@ def test_wraps_each_function_and_sees_no_refusal(
     [
         ("reserve", OSError("down"), "commit"),
         ("ship", OSError("down"), "commit"),
+        ("ship", StepRefused("a hook cannot refuse"), "commit"),
         ("refund", OSError("down"), "abort"),
         ("refund", StepRefused("an undo cannot refuse"), "abort"),
         ("cancel", OSError("down"), "abort"),

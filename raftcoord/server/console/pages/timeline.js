@@ -29,7 +29,7 @@ const LOOKS = {
   "not-called": ["", "idle"],
 };
 
-/** Start of the failure that a worker records before it acknowledges a hook that has refused. */
+/** Start of the failure with which a worker of 0.8.0 ends a hook that has refused. */
 const REFUSAL = /^[\w.]*\bStepRefused\b/;
 
 /** Render the participants in the order of `transaction.order`. */

@@ -39,7 +39,7 @@ def saga_for(kind: str) -> Saga:
     """Return the saga with the limits for a kind of order. A run keeps them in any worker."""
     options = {"ttl": 10, "retry_interval": 0.25, "timeout": 3600, **_LIMITS.get(kind, {})}
     shop = sql.Database("default")
-    saga = Saga("checkout", around=actions.printed, **options)
+    saga = Saga("checkout", around=actions.printed, settle=1, **options)
     saga.step(actions.reserve, db=shop).undo(actions.release)
     saga.step(charge).undo(refund)
     saga.on_commit(actions.ship, db=shop)

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from raftcoord.client import Malformed, Misused, Saga, StepRefused
+from raftcoord.client import Malformed, Message, Misused, Saga, StepRefused
 from raftcoord.contrib import sql
 from tests.contrib.sql.databases import execute, on, through
 from tests.contrib.sql.pools import serve
@@ -64,19 +64,39 @@ def test_undo_gets_a_result_that_is_too_large_for_the_cluster(shop, raftcoord_cl
 
 @on("sqlite")
 @pytest.mark.parametrize("cause", ["no address", LookupError("no address")], ids=["json", "other"])
-def test_refusing_hook_is_rolled_back_and_not_retried(database, shop, raftcoord_client, cause):
+def test_refusing_hook_is_rolled_back_and_retried(database, shop, raftcoord_client, cause):
     saga = Saga("order")
     saga.step(record, db=shop).undo(nothing)
 
     @saga.on_commit(db=shop)
     def ship(message, db):
         record(message, db)
-        raise StepRefused(cause)
+        if not saga.get(raftcoord_client, message.key).attempts[message.participant]:
+            raise StepRefused(cause)
 
     run = saga.run(raftcoord_client, wait=0)
-    assert (run.wait(0, until="finished"), effects(database)) == ("commit", ["record None"])
+    assert (run.wait(0, until="finished"), effects(database)) == (None, ["record None"])
     (attempt,) = run.attempts["(on_commit) ship"]
     assert str(cause) in attempt["text"]
+    saga.work(raftcoord_client, once=True)
+    assert sorted(effects(database)) == ["(on_commit) ship commit", "record None"]
+
+
+@on("sqlite")
+def test_hook_whose_refusal_an_older_worker_has_stored_is_over(database, shop, raftcoord_client):
+    def ship(message, db):
+        raise OSError
+
+    saga = Saga("order")
+    saga.step(lambda message: None, name="pay")
+    saga.on_commit(ship, db=shop)
+    run = saga.start(raftcoord_client)
+    uid = raftcoord_client.transaction_state(run.id)["uid"]
+    stored = Message("test", run.id, "(on_commit) ship", ask="in_order", uid=uid)
+    with sql.step(database.connect(), stored) as step:
+        step.refuse("no address")
+    saga.work(raftcoord_client, once=True)
+    assert run.wait(0, until="finished") == "commit"
 
 
 @on("sqlite")
