@@ -23,14 +23,11 @@ TIMEOUT = 60.0
 DSN = "http://key@127.0.0.1:9800/1"
 
 
-def attempt_twice(
-    mode: str, around: Any, mark: Callable[[str], object], *, has_hook: bool = True
-) -> None:
+def attempt_twice(mode: str, around: Any, mark: Callable[[str], object]) -> None:
     """Attempt all runs concurrently, and then the failing ones again, which fail again.
 
     Args:
         mark: leaves a trace of an order. Each step calls it before any step ends.
-        has_hook: add an `on_abort` that refuses, which the worker logs outside `around`.
     """
     saga = Saga("checkout", around=around)
 
@@ -57,8 +54,7 @@ def attempt_twice(
 
     tasks: Any = None
     saga.step(in_thread if mode == "threads" else in_task, name="charge")
-    if has_hook:
-        saga.on_abort(end, name="cancel")
+    saga.on_abort(lambda _: None, name="cancel")
     with MemoryCluster() as cluster, cluster.client() as client:
         for order in ORDERS:
             saga.start(client, {"order": order}, key=order)
@@ -102,9 +98,11 @@ def main() -> None:
     found = {}
     for name, (around, integrations) in cases.items():
         sentry_sdk.init(DSN, release="1", transport=InMemory, integrations=integrations)
+        # The warning of a refusal is outside `around`, and only `reported` clears its breadcrumb.
+        logging.getLogger("raftcoord").setLevel("WARNING" if around is reported else "ERROR")
         for mode in MODES:
             with sentry_sdk.isolation_scope():
-                attempt_twice(mode, around, mark, has_hook=around is reported)
+                attempt_twice(mode, around, mark)
             found[f"{name} in {mode}"] = events.copy()
             events.clear()
     print(json.dumps(found, default=str))

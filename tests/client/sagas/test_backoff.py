@@ -60,7 +60,7 @@ class Outage:
         def refuse(message: Message) -> None:
             raise StepRefused
 
-        saga = Saga("order", timeout=50_000, ttl=50_000, **self.options)
+        saga = Saga("order", timeout=50_000, ttl=50_000, settle=0, **self.options)
         saga.step(fail if self.function == "step" else refuse, name="pay").undo(fail)
         return saga
 

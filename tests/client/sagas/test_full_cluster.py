@@ -26,13 +26,13 @@ def test_failed_steps_are_retried_with_one_warning(cluster, client, caplog):
     assert caplog.text.count("does not record some failures") == 1
 
 
-def test_refusal_of_a_hook_ends_its_run_without_a_record(cluster, client):
+def test_refusing_hook_stays_pending_although_its_failure_is_not_recorded(cluster, client):
     order = Hooked(M=[StepRefused()])
     run = order.start(client)
     fill(cluster, client, 101)
     order.work(client, once=True)
     run.wait(0)
-    assert (order.calls, run.finished) == ("xbMN", True)
+    assert (order.calls, run.finished) == ("xbMN", False)
 
 
 def test_single_pass_leaves_a_held_run_until_there_is_room(cluster, client):
