@@ -27,6 +27,7 @@ VOLATILE = frozenset(
         "ago",
         "expires_in",
         "next_in",
+        "pause",
         "retry_after",
         "elected_ago",
         "ended_ago",

@@ -39,6 +39,8 @@ class Cluster:
         self.server = Harness(**options)
         self.node, self.machine = self.server.node, self.server.machine
         first = opened(self.server).app
+        # `sleep` moves cluster time, so real time must not shorten a backoff too.
+        self.server.gateway.saga_runs.schedule.uncounted_age = lambda *report: 0
         second = Gateway(self.machine)
         second.open(self.node, "n2", 1)
         context = AppContext(second, self.node.status, AllowList(()))
