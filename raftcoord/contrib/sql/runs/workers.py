@@ -14,7 +14,7 @@ from raftcoord.contrib.sql.orms.state import check_autocommit
 from raftcoord.contrib.sql.rounds import fenced
 from raftcoord.contrib.sql.runs import rules, table
 from raftcoord.contrib.sql.runs.rules import Row
-from raftcoord.contrib.sql.sources import Source
+from raftcoord.contrib.sql.sources import ASYNC_OPENER, Source
 
 TIMEOUT: Final = 30.0
 """Seconds for which a worker waits for a row's lock, and a frozen worker keeps it."""
@@ -57,7 +57,7 @@ class Rows(RunRows):
         source = self._source
 
         def blocking(run: Run) -> tuple[Row, float] | None:
-            with source.connection() as connection:
+            with source.connection(ASYNC_OPENER) as connection:
                 db = databases.blocking(connection, twin="`async def`", begins=True)
                 check_autocommit(db, "the worker of a saga with db=")
                 return complete(_attempt(db, run, rule))

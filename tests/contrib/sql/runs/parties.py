@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Container
 from contextlib import nullcontext
+from itertools import product
 from typing import Any
 
 import pytest
@@ -24,11 +26,13 @@ RUN = Run(KEY, "first", {})
 TIMEOUT = 1_000
 LEVELS = "read committed", "repeatable read"
 
-each_level = pytest.mark.parametrize(
-    ("database", "level"),
-    [*((kind, level) for kind in ("postgres", "mariadb") for level in LEVELS), ("sqlite", "")],
-    indirect=["database"],
-)
+
+def each_level(deferred: Container[tuple[str, str]] = ()) -> pytest.MarkDecorator:
+    """Run a test with each `database` and `level`. The deferred pairs are `before_release`."""
+    pairs = [*product(("postgres", "mariadb"), LEVELS), ("sqlite", "")]
+    mark = pytest.mark.before_release
+    cases = [pytest.param(*pair, marks=mark if pair in deferred else ()) for pair in pairs]
+    return pytest.mark.parametrize(("database", "level"), cases, indirect=["database"])
 
 
 class Died(BaseException):
@@ -135,12 +139,13 @@ class Party:
         self.connection.commit()
 
     def take_outbox(self) -> list[Any]:
-        """Empty the outbox. Return the arguments of each wake without the key, or else the kind."""
+        """Empty the outbox. Return the further arguments of each wake, or else the kind."""
         is_postgres = self._driver.runs_table == "raftcoord.runs"
         outbox = "raftcoord.queue" if is_postgres else "raftcoord_outbox"
         query = f"select kind, arguments{'::text' if is_postgres else ''} from {outbox} order by at"
         rows = complete(self._driver.run(query))
         self.execute(f"delete from {outbox}")
         taken = [json.loads(request) if kind == "wake" else kind for kind, request in rows]
-        assert all(each.pop("key") == KEY for each in taken if isinstance(each, dict))
+        for wake in (each for each in taken if isinstance(each, dict)):
+            assert (wake.pop("key"), wake.pop("uid")) == RUN[:2]
         return taken

@@ -268,6 +268,17 @@ def test_a_saga_without_db_has_no_rows(memory):
         sql.cancel(memory, Saga("checkout"), "42")
 
 
+def test_a_plain_function_that_opens_an_asynchronous_connection_is_explained(raftcoord_client):
+    db = sql.Database(lambda: asyncio.sleep(0))
+    for use in (
+        lambda: complete(db._run_rows(in_loop=False).record_undone(RUN)),
+        lambda: db.connect_relay().__enter__(),
+        lambda: db._recover(raftcoord_client),
+    ):
+        with pytest.raises(Malformed, match=r"function of sql\.Database with `async def`"):
+            use()
+
+
 def test_a_missing_table_is_explained(database, party):
     database.do(f"drop table {database.table('runs')}")
     for call in (party.status, lambda: party.do("cancel"), lambda: party.do("enter charge")):

@@ -7,7 +7,6 @@ follows it, so each gap between two writes has a point. The model checks each an
 
 import logging
 from contextlib import nullcontext, suppress
-from functools import partial
 from itertools import count
 from unittest.mock import patch
 
@@ -23,7 +22,8 @@ from tests.contrib.sql.runs.parties import TIMEOUT, Died, answer_of, call, each_
 
 TTL = 100
 MAX_PASSES = 8
-EVENTS = "signal", "cancel", "deadline"
+COMMITTED, TIMED_OUT = ("committed", "ship", None), ("aborted", "paid", "timeout")
+CANCELLED = {("aborted", step, "cancelled") for step in (None, "charge", "paid", "ship")}
 
 
 class Order:
@@ -31,14 +31,14 @@ class Order:
 
     Args:
         is_paid: its signal comes once it waits. Otherwise its deadline does.
-        script: pairs of a point's index and the method that is called there.
+        at: the index of the point at which the methods `actions` are called.
     """
 
-    def __init__(self, shop, is_paid, script):
+    def __init__(self, shop, is_paid, at, actions):
         self.key = str(next(shop.numbers))
         self.model = Model()
         self.points = []
-        self._shop, self._is_paid, self._script = shop, is_paid, script
+        self._shop, self._is_paid, self._at, self._actions = shop, is_paid, at, actions
         self._calls = []
         """Each function's name, with the signal that it has seen."""
         self._is_in_worker = self._is_frozen = False
@@ -61,11 +61,10 @@ class Order:
         return function
 
     def reach(self, point):
-        """Record a point, and do what the script has for it."""
+        """Record a point, and call the actions if they are due."""
         if not self._is_frozen:
-            index = len(self.points)
             self.points.append(point)
-            for action in (action for at, action in self._script if at == index):
+            for action in self._actions if len(self.points) - 1 == self._at else ():
                 getattr(self, action)()
 
     def expect(self, operation, answer):
@@ -125,7 +124,7 @@ class Order:
         return self
 
     def _check(self, run):
-        case = self._is_paid, self._script, self.points, self._calls, self.model
+        case = self._at, self._actions, self.points, self._calls, self.model
         model, names = self.model, [name for name, _ in self._calls]
         assert not self._shop.faults, case
         assert run.finished, case
@@ -192,41 +191,30 @@ def shop(database, level, caplog):
             yield made
 
 
-def orders(shop, is_paid, actions, earlier=(), first=0):
-    """Execute an order for each point from `first` on, with the actions at that point."""
-    execute = partial(Order, shop, is_paid)
-    for index in range(first, len(execute(earlier).execute().points)):
-        yield index, execute([*earlier, *((index, each) for each in actions)]).execute()
+def ends(shop, actions, *, is_paid):
+    """Execute an order with the actions at each of its points, and return the different ends."""
+    points = Order(shop, is_paid, None, ()).execute().points
+    orders = [Order(shop, is_paid, index, actions).execute() for index in range(len(points))]
+    return {order.model.status[:3] for order in orders}
 
 
-@each_level
+# Without concurrent transactions, the levels hardly differ; `test_races` has those.
+@each_level(
+    deferred=[("postgres", "read committed"), ("mariadb", "read committed"), ("sqlite", "")]
+)
 def test_each_event_and_a_death_at_each_point(shop):
-    """Each event meets the story in which it can change the end."""
-    ends = {
-        action: {order.model.status[:3] for _, order in orders(shop, is_paid, [action])}
-        for action, is_paid in (
-            ("signal", False),
-            ("cancel", True),
-            ("deadline", True),
-            ("death", True),
-        )
-    }
-    committed, timed_out = ("committed", "ship", None), ("aborted", "paid", "timeout")
-    cancelled = {("aborted", step, "cancelled") for step in (None, "charge", "paid", "ship")}
-    assert ends["signal"] == {committed, timed_out}
-    assert ends["cancel"] == {committed, *cancelled}
-    assert ends["deadline"] == {committed}  # a signal wins until a worker has recorded the timeout
-    assert ends["death"] == {committed}
+    assert ends(shop, ["signal"], is_paid=False) == {COMMITTED, TIMED_OUT}
+    assert ends(shop, ["cancel"], is_paid=True) == {COMMITTED, *CANCELLED}
+    # A signal wins until a worker has recorded the timeout.
+    assert ends(shop, ["deadline"], is_paid=True) == {COMMITTED}
+    assert ends(shop, ["death"], is_paid=True) == {COMMITTED}
 
 
 @pytest.mark.before_release
-@each_level
+@each_level()
 @pytest.mark.parametrize("fault", ["death", "freeze"])
-@pytest.mark.parametrize("event", [*EVENTS, "signal relay", "cancel relay"])
-def test_each_event_before_each_fault(shop, event, fault):
-    is_paid = event.startswith("cancel")
-    executed = 0
-    for index, _ in orders(shop, is_paid, event.split()):
-        earlier = [(index, action) for action in event.split()]
-        executed += len(list(orders(shop, is_paid, [fault], earlier, first=index)))
-    assert executed > 50
+def test_each_event_with_a_fault_at_each_point(shop, fault):
+    relay = ["relay"] if fault == "freeze" else []
+    assert ends(shop, ["signal", *relay, fault], is_paid=False) == {COMMITTED, TIMED_OUT}
+    assert ends(shop, ["cancel", *relay, fault], is_paid=True) == {COMMITTED, *CANCELLED}
+    assert ends(shop, ["deadline", fault], is_paid=False) == {TIMED_OUT}

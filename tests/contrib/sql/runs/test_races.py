@@ -92,7 +92,7 @@ def race(database, level):
             made.holder.connection.close()  # frees a failed test's rival
 
 
-@each_level
+@each_level()
 @pytest.mark.parametrize(
     "states", ["critical", pytest.param("other", marks=pytest.mark.before_release)]
 )
@@ -126,7 +126,7 @@ def test_each_operation_behind_each_change(race, states):
     assert count > 100
 
 
-@each_level
+@each_level()
 def test_two_first_begins_of_one_key_add_one_run(race, database):
     for second, commits in product(("begin", "other begin"), (True, False)):
         race.holder.execute(f"delete from {database.table('runs')}")
