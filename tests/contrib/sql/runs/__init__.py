@@ -1,0 +1,1 @@
+"""The rows of the runs of a `Saga` with `db=`."""
