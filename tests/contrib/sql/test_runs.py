@@ -29,7 +29,7 @@ def test_a_run_begins_only_if_its_row_commits_and_only_once(database, raftcoord_
     assert keys == {"shop/steps/an ä+order/42"}
     (number,) = {part.transaction for part in sql.recover(client, db)}
     state = client.transaction_state(number)
-    assert (state["options"], order.calls) == ({"vote_attempts": 3}, "")
+    assert (state["options"], order.calls) == ({"vote_attempts": 3, "undo": "in_order"}, "")
     order.work(client, once=True)
     assert (order.run(client, {"n": 1}, key="42").id, order.calls) == (number, "xbc")
 

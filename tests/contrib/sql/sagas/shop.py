@@ -147,7 +147,7 @@ class Worker:
         """Lose all memory, and load the saga with these options."""
         shop = self._shop
         db = sql.Database(self._engine)
-        limits = {"ttl": TTL, "timeout": TIMEOUT, **options}
+        limits = {"ttl": TTL, "timeout": TIMEOUT, "settle": BACKOFF, **options}
         saga = Saga("checkout", retry_interval=BACKOFF, max_retry_interval=BACKOFF, **limits)
         self.saga = saga
         if shop.mode == "next":
