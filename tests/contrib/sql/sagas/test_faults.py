@@ -276,7 +276,7 @@ def assert_only_hooks_wait(shop):
 def test_rollback_to_code_without_hooks_delays_only_the_hooks(shop):
     for _ in each_order(shop, partial(die, hooks="absent"), STORIES, is_after, vote_attempts=1):
         work_until_fault(shop)
-        for _ in range(2):
+        for _ in range(3):  # a failing undo, its retry, and the second undo
             shop.worker.work()
         assert_only_hooks_wait(shop)
         shop.worker.restart()
