@@ -226,7 +226,7 @@ def test_a_failing_undo_is_forgotten_beside_a_running_worker(incident: Incident)
     incident.follow(FAILS, 2)
     incident.await_failures(2)
     incident.follow(GIVE_UP, 2)
-    assert incident.undo_by_hand() == ["credit"], "it has committed without a vote"
+    assert incident.undo_by_hand() == ["debit", "credit"], "credit has committed without a vote"
     assert incident.final_books() == UNDONE
 
 
