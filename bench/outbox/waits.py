@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from time import monotonic
 from typing import Any, Final
@@ -25,6 +26,7 @@ WAIT: Final = 86_400
 """Seconds."""
 SENDERS: Final = 200
 SIGNALS: Final = 10
+MEASUREMENTS: Final = 4
 MAX_EXTRA_LOAD: Final = 0.01
 """Share of a core that the waiting runs may add to each idle node."""
 CATCH_UP: Final = 300.0
@@ -45,7 +47,7 @@ def measure(folder: Path, runs: int, seconds: float) -> list[str]:
             empty = _idle_load(cluster, worker, seconds)
             numbers = asyncio.run(_begin_waiting(nodes, runs))
             loads = [_idle_load(cluster, worker, seconds)]
-            broken = _restart_leaders(cluster)
+            broken = _restart_nodes(cluster)
             loads.append(_idle_load(cluster, worker, seconds))
             broken += _check_runs(client, worker, numbers)
     print(
@@ -78,7 +80,11 @@ class _Worker:
 
 
 def _idle_load(cluster: Raftcoord, worker: _Worker, seconds: float) -> float:
-    """Return the share of a core that a node takes beside an idle worker and a monitor."""
+    """Return the share of a core that a node takes beside an idle worker and a monitor.
+
+    It is the lowest of several measurements. After a change or a restart, a node examines each run
+    once, collects its garbage and may take a snapshot.
+    """
 
     def idle() -> float:
         began, before = monotonic(), cluster.cpu_seconds()
@@ -87,8 +93,9 @@ def _idle_load(cluster: Raftcoord, worker: _Worker, seconds: float) -> float:
             extensions.request(worker.client, "GET", "/v1/cluster")
         return (cluster.cpu_seconds() - before) / (monotonic() - began) / len(cluster.nodes)
 
-    idle()  # a node examines each run once after a change or a restart
-    return idle()
+    loads = [idle() for _ in range(MEASUREMENTS)]
+    print(f"... idle: {', '.join(f'{load:.2%}' for load in loads)}", file=sys.stderr)
+    return min(loads)
 
 
 async def _begin_waiting(nodes: list[str], runs: int) -> list[int]:
@@ -115,20 +122,28 @@ async def _begin_waiting(nodes: list[str], runs: int) -> list[int]:
     return numbers
 
 
-def _restart_leaders(cluster: Raftcoord) -> list[str]:
+def _restart_nodes(cluster: Raftcoord) -> list[str]:
     """Kill and restart the leader, and then each other node. Return the broken promises."""
     leader, followers = cluster.roles()
-    broken = []
+    term = cluster.term()
+    snapshots = {file.parent for file in cluster.folder.rglob("snapshot-*.snap")}
     for node in leader, *followers:
-        if not any((cluster.folder / node.child.name).rglob("*snap*/*")):
-            broken.append(f"{node.child.name} has no snapshot to start from; add rows")
         node.child.kill()
+        node.child.wait()
+        wait_for(lambda: cluster.term() > term, "a new leader")
         began = monotonic()
         node.child.start()
-        wait_for(lambda: cluster.view(node), "a restarted node", CATCH_UP)  # noqa: B023
-        cluster.settle()
-        print(f"{node.child.name} was back {monotonic() - began:.1f} s after its kill")
-    return broken
+        wait_for(partial(cluster.view, node), "a restarted node", CATCH_UP)
+        wait_for(partial(_has_caught_up, cluster), "the end of its replay", CATCH_UP)
+        print(f"{node.child.name} has caught up {monotonic() - began:.1f} s after its start")
+    if len(snapshots) < len(cluster.nodes):
+        return ["a node had no snapshot to start from; add rows"]
+    return []
+
+
+def _has_caught_up(cluster: Raftcoord) -> bool:
+    views = [cluster.view(node) for node in cluster.nodes]
+    return None not in views and len({view.applied for view in views if view}) == 1
 
 
 def _check_runs(client: Client, worker: _Worker, numbers: list[int]) -> list[str]:
