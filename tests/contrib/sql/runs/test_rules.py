@@ -82,6 +82,13 @@ def test_a_second_wait_has_its_own_deadline_and_signal(party):
     assert party.status()[:2] == ("waiting", "packed")
 
 
+def test_a_stale_worker_does_not_reopen_a_wait_that_an_operator_has_voted_for(party):
+    party.do("enter paid")
+    party.do("enter ship")
+    assert party.do("expire") == ({}, None, False)
+    assert party.status()[:2] == ("running", "ship")
+
+
 def test_a_run_without_the_wait_accepts_its_signal(party):
     for operation in ("enter charge", "enter ship", "enter (commit)", "commit"):
         party.do(operation)
