@@ -9,7 +9,7 @@ from raftcoord.client import Saga
 from raftcoord.contrib import sql
 from raftcoord.contrib.sql import clean_up, recovery
 from raftcoord.contrib.sql.runs import audit
-from raftcoord.errors import BodyTooLarge, Forbidden, OutcomeLost
+from raftcoord.errors import BodyTooLarge, OutcomeLost
 from raftcoord.testing import MemoryCluster
 from tests.contrib.sql.backlogs import limit_windows
 from tests.contrib.sql.databases import DAY, execute, on, through
@@ -145,14 +145,6 @@ def test_row_whose_key_names_a_run_without_a_row_is_lost_at_once(shop, raftcoord
     shop.place("1")
     shop.recover()
     assert shop.states("1") == ["lost"]
-
-
-@on("sqlite")
-def test_run_that_the_relay_may_not_read_is_left_alone(shop, monkeypatch):
-    shop.waiting("1")
-    monkeypatch.setattr(audit, "together", lambda *_: [Forbidden("no rule")])
-    shop.audit()
-    assert shop.states("1") == ["waiting"]
 
 
 def test_row_costs_one_read_an_hour_for_all_relays(shop, requests, monkeypatch):

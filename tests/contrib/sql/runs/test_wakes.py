@@ -5,15 +5,16 @@ from unittest.mock import Mock
 import pytest
 
 from raftcoord.client import Client, Saga, Unavailable
+from raftcoord.client.extensions import request
 from raftcoord.client.sagas.attempts import Attempts
 from raftcoord.contrib import sql
 from raftcoord.contrib.sql import delivery, recovery, wakes
 from raftcoord.contrib.sql.operations import records
-from raftcoord.errors import Forbidden
 from raftcoord.testing import MemoryCluster
+from tests.cli.fixtures import credential_of
 from tests.contrib.sql.backlogs import limit_windows
 from tests.contrib.sql.databases import on
-from tests.contrib.sql.runs.relayed import shop
+from tests.contrib.sql.runs.relayed import HOUR, shop
 from tests.released import V0_8_0, output_of, released_build, released_node
 
 __all__ = ["shop"]
@@ -141,14 +142,25 @@ def test_wakes_share_log_entries(shop, raftcoord_cluster):
 
 
 @on("sqlite")
-def test_forbidden_wake_is_reported_and_retried(shop, monkeypatch):
-    shop.waiting("1")
-    shop.pay("1")
+def test_relay_needs_only_the_documented_rule_of_the_saga(shop, raftcoord_cluster, monkeypatch):
     monkeypatch.setattr(delivery, "RETRY", 0)
-    with monkeypatch.context() as rules:
-        rules.setattr(wakes, "run_named", Mock(side_effect=Forbidden("no rule")))
-        assert [part.outcome for part in shop.recover()] == ["rejected"]
-    assert [part.outcome for part in shop.recover()] == ["sent"]
+    shop.waiting("1", "2", "3")
+    shop.forget("3")
+    shop.pay("1")
+    shop.cancel("2")
+    begun = request(shop.client, "POST", "/v1/access:begin", {"identity": "admin"}).value
+
+    def relay_as(name, prefix):
+        with raftcoord_cluster.client(credential=begun["credential"]) as admin:
+            credential = credential_of(admin, name, f"write transactions {prefix}")
+        shop.pass_time(2 * HOUR)
+        with raftcoord_cluster.client(credential=credential) as client:
+            return [part.outcome for part in sql.recover(client, shop.db)]
+
+    assert set(relay_as("stranger", "steps/other/")) == {"rejected"}
+    assert shop.states("1", "2", "3") == ["running", "undoing", "waiting"]
+    assert relay_as("relay", "steps/checkout/") == ["sent", "sent"]
+    assert shop.states("1", "2", "3") == ["running", "undoing", "lost"]
 
 
 @pytest.mark.slow
@@ -159,7 +171,7 @@ def test_relay_of_0_8_0_leaves_wakes_and_runs_with_rows_to_a_newer_one(shop, raf
     shop.place("2")
     arguments = OLD_RELAY, raftcoord_cluster.address, shop.database.url()
     assert output_of(released_build(V0_8_0), "-c", *arguments) == ["rejected"]
-    shop.pass_time(7_200)
+    shop.pass_time(2 * HOUR)
     shop.advance()
     assert shop.states("1", "2")[0] == "committed"
     assert "lost" not in shop.states("2")
