@@ -84,13 +84,14 @@ def _unless_denied() -> Iterator[None]:
 def _claim(records: Records, *, has_ended: bool) -> list[_Checked]:
     """Return a slice of the due rows, unfinished or old, and postpone their next check."""
     with records.on_runs(writes=False) as db:
-        # The time is a parameter, because PostgreSQL uses no index for a volatile expression.
-        ((now,),) = complete(db.run(f"select {db.now}"))
-        due = float(now) - RECHECK.total_seconds()
+        # The times are parameters, because PostgreSQL uses no index for a volatile expression.
+        ages = RECHECK.total_seconds(), RETENTION.total_seconds()
+        (times,) = complete(db.run(f"select {db.now} - %s, {db.now} - %s", *ages))
+        due, expired = map(float, times)
         query = f"select id from {db.runs_table} where checked < %s and "
         if has_ended:
             query += "ended < %s and lost is null order by ended limit %s"
-            values = [due, float(now) - RETENTION.total_seconds()]
+            values = [due, expired]
         else:
             query += "ended is null order by checked limit %s"
             values = [due]

@@ -125,7 +125,8 @@ def test_restore_loses_the_run_and_stalls_no_other_row(shop, raftcoord_cluster):
     shop.pay("1")
     shop.place("2")
     raftcoord_cluster.do(lambda server: server.machine.transactions.mark_lost("old", 1))
-    raftcoord_cluster.do(lambda server: list(server.machine.transactions.stored.rebuild()))
+    keys = raftcoord_cluster.do(lambda server: server.machine.transactions.stored.keys)
+    keys["steps/checkout/1"] = 1  # a restored node indexes the keys of lost runs when it starts
     shop.audit()
     assert (shop.states("1", "2"), shop.rows()) == (["lost", "queued"], [])
     shop.database.do("delete from raftcoord_runs where lost is not null")
@@ -196,13 +197,18 @@ def test_rows_are_deleted_35_days_after_their_end_unless_a_hook_remains(shop, mo
     assert shop.states(*keys) == [None, None, "committed", "lost", "waiting"]
 
 
-@through("postgres psycopg2", "postgres session", "mysql mysqldb", "sqlite django")
-def test_check_works_through_other_drivers(shop, variant):
-    shop.place("1")
+@through("postgres psycopg2", "postgres asyncpg", "mariadb asyncmy", "sqlite aiosqlite")
+def test_relay_works_through_other_drivers(shop, variant):
+    shop.waiting("1")
+    shop.place("2")
     shop.database.do(f"delete from {shop.table}")
-    shop.pass_time(2 * HOUR)
-    sql.recover(shop.client, shop.database.connect(variant))
-    assert shop.states("1") == ["lost"]
+    shop.pay("1")
+    with sql.Database(shop.database.engine(variant)).connect_relay() as connection:
+        for _ in range(2):
+            shop.pass_time(36 * DAY)
+            sql.recover(shop.client, connection)
+            shop.work()
+    assert (shop.states("1", "2"), shop.seen) == ([None, "lost"], ["payment 1"])
 
 
 def test_database_without_the_table_works_as_before(shop):
