@@ -61,12 +61,15 @@ calls.call = die_after_functions
 LOSE_RESPONSES = """
 import payments
 
-def time_out(*arguments, real=payments.charge):
-    real(*arguments)
+def time_out(*arguments, real=payments.create, **options):
+    real(*arguments, **options)
     raise TimeoutError
 
-payments.charge = time_out
+payments.create = time_out
 """
+QUEUED = "('queued', None) ('queued', None) ('undoing', 'cancelled')"
+ENDED = "('committed', None) ('aborted', 'declined') ('aborted', 'cancelled')"
+DAY = 86_400
 
 pytestmark = pytest.mark.usefixtures("in_empty_folder")
 
@@ -114,44 +117,55 @@ def saga_modules(in_empty_folder: None) -> None:
     Path("payments.py").write_text(PAYMENTS)
 
 
-def stock_and_payments() -> list[Any]:
-    stock = column("checkout", "select pieces from stock")
-    return stock + column("provider", "select status from payments order by status")
+def books() -> list[Any]:
+    """Return the stock, the shipped orders, and the statuses of the payments."""
+    stock = column("checkout", "select pieces from stock union all select * from shipments")
+    return stock + column("provider", "select status from payments order by order_id, id")
 
 
 @pytest.mark.usefixtures("saga_modules")
-@pytest.mark.parametrize(
-    "count",
-    range(1, 9),
-    ids=["reserve", "charge", "ship", "reserve 42", "decline", "refund", "release", "cancel"],
-)
+@pytest.mark.parametrize("count", range(1, 9))
 def test_saga_applies_each_function_once_despite_a_crash(
     cluster: MemoryCluster, count: int
 ) -> None:
-    for _ in range(2):
-        assert run(PLACE_ORDERS, cluster) == ["pending pending"]
-    run(DIE_AFTER_FUNCTIONS.format(count=count) + WORK, cluster)
+    assert run(PLACE_ORDERS, cluster) == [QUEUED]
+    run(DIE_AFTER_FUNCTIONS.format(count=count) + WORK + PLACE_ORDERS + WORK, cluster)
     assert unfinished(cluster.address)
 
-    run(WORK, cluster)
-    assert run(PLACE_ORDERS, cluster) == ["shipped declined"]
-    assert stock_and_payments() == [4, "charged", "refunded"]
-    assert unfinished(cluster.address) == []
+    assert run((WORK + PLACE_ORDERS) * 2, cluster)[-1] == ENDED
+    assert books() == [4, "41", "succeeded", "failed"]
 
 
 @pytest.mark.usefixtures("saga_modules")
-def test_saga_refunds_a_payment_whose_responses_are_lost(cluster: MemoryCluster) -> None:
-    run(PLACE_ORDERS + LOSE_RESPONSES + WORK, cluster)
-    assert stock_and_payments() == [3, "charged", "declined"]
+def test_saga_charges_once_although_the_provider_forgets_its_key(cluster: MemoryCluster) -> None:
+    forget = "payments.execute('update payments set time = 0')\n"
+    run(PLACE_ORDERS + LOSE_RESPONSES + WORK + forget + WORK, cluster)
+    assert books() == [3, "processing", "processing"]
 
-    cluster.advance(3_601)
-    assert run(WORK + PLACE_ORDERS, cluster) == ["timeout timeout"]
-    assert stock_and_payments() == [5, "refunded", "refunded"]
+
+@pytest.mark.usefixtures("saga_modules")
+def test_webhook_refunds_a_payment_that_succeeds_after_the_abort(cluster: MemoryCluster) -> None:
+    run(PLACE_ORDERS + LOSE_RESPONSES + WORK, cluster)
+    cluster.advance(DAY)
+    (states,) = run(WORK + PLACE_ORDERS, cluster)
+    assert states.count("('aborted', 'timeout')") == 2
+    assert books() == [5, "refunded", "failed"]
+
+
+@pytest.mark.usefixtures("saga_modules")
+def test_undo_refunds_a_paid_order_that_is_cancelled(cluster: MemoryCluster) -> None:
+    run(PLACE_ORDERS + WORK + PLACE_ORDERS + "cancel_order('41')" + WORK, cluster)
+    assert books() == [5, "refunded", "failed"]
+
+
+@pytest.mark.usefixtures("saga_modules")
+def test_webhook_refunds_a_second_payment(cluster: MemoryCluster) -> None:
+    pay_again = "payments.create('41', 'valid', 'another key', 'another reference')\n"
+    run(PLACE_ORDERS + WORK + pay_again + PLACE_ORDERS + WORK, cluster)
+    assert books() == [4, "41", "succeeded", "refunded", "failed"]
 
 
 IRREVERSIBLE_STEP = """
-from checkout import checkout
-
 @checkout.step
 def hand_over(message):
     raise TimeoutError
@@ -164,19 +178,19 @@ def check_with_courier(message):
 
 @pytest.mark.usefixtures("saga_modules")
 def test_saga_refunds_nothing_while_the_undo_of_its_last_step_fails(cluster: MemoryCluster) -> None:
-    Path("checkout.py").write_text(CHECKOUT.replace('"checkout")', '"checkout", undo="in_order")'))
-    run(IRREVERSIBLE_STEP + PLACE_ORDERS + WORK, cluster)
-    cluster.advance(3_601)
-    assert run(IRREVERSIBLE_STEP + WORK + PLACE_ORDERS, cluster) == ["pending declined"]
-    assert stock_and_payments() == [4, "charged", "refunded"]
-    assert len(unfinished(cluster.address)) == 1
+    Path("checkout.py").write_text(CHECKOUT + IRREVERSIBLE_STEP)
+    run((PLACE_ORDERS + WORK) * 2, cluster)
+    cluster.advance(DAY)
+    assert run(WORK + PLACE_ORDERS, cluster)[0].startswith("('undoing', 'timeout')")
+    assert books() == [4, "succeeded", "failed"]
 
 
 @pytest.mark.usefixtures("saga_modules")
 def test_saga_refuses_to_oversell(cluster: MemoryCluster) -> None:
     Path("orders.py").write_text(ORDERS.replace("5 as pieces", "1 as pieces"))
-    assert run(PLACE_ORDERS + WORK + PLACE_ORDERS, cluster)[-1] == "shipped sold out"
-    assert stock_and_payments() == [0, "charged"]
+    output = run((PLACE_ORDERS + WORK) * 2 + PLACE_ORDERS, cluster)
+    assert output[-1] == ENDED.replace("declined", "sold out")
+    assert books() == [0, "41", "succeeded"]
 
 
 @pytest.mark.slow
@@ -184,14 +198,17 @@ def test_saga_refuses_to_oversell(cluster: MemoryCluster) -> None:
 def test_worker_executes_the_orders_once_although_they_are_repeated_late(
     cluster: MemoryCluster,
 ) -> None:
+    assert ENDED in (ROOT / "docs/guides/sagas.md").read_text()
+    port = int(cluster.address.rpartition(":")[2])
     with workers_in(Path.cwd(), cluster.address) as start:
         run(PLACE_ORDERS, cluster)
         worker = start("checkout:checkout")
-        wait_for(lambda: "pending" not in column("checkout", "select status from orders"), "both")
+        wait_for(lambda: run_example(PLACE_ORDERS, port, folder=Path.cwd()) == [ENDED], "the end")
         worker.stop()
     cluster.advance(2 * 3_600)  # twice the retention
-    assert run(PLACE_ORDERS + WORK, cluster) == ["shipped declined"]
-    assert stock_and_payments() == [4, "charged", "refunded"]
+    assert run(PLACE_ORDERS + WORK, cluster) == [ENDED]
+    assert books() == [4, "41", "succeeded", "failed"]
+    assert unfinished(cluster.address) == []
 
 
 @pytest.fixture

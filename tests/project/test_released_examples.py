@@ -37,7 +37,18 @@ class Check(NamedTuple):
 
 
 FRAMEWORKS = "tests/contrib/test_frameworks.py"
+SHOP = Check(
+    tests=(
+        "tests/project/test_shop.py::test_served_shop_responds_as_the_page_shows",
+        "tests/project/test_shop.py::test_own_tests_pass[postgresql]",
+    ),
+    # The default timeout is no longer an hour.
+    changed_cases=("test_shop.py::test_hanging_payment_is_refunded",),
+)
+SHOP_MODULES = "check", "checkout", "database", "load", "main", "payments", "test_shop"
 CHECKS = {
+    "guides/examples.md": SHOP,
+    **{f"examples/shop/{module}.py": SHOP for module in SHOP_MODULES},
     "guides/frameworks.md": Check(
         tests=(
             f"{FRAMEWORKS}::test_response_matches_the_database_after_each_fault",
@@ -91,7 +102,7 @@ def test_each_other_changed_example_has_a_check() -> None:
     assert {*pages, *changed_programs(docs)} == set(CHECKS)
 
 
-@pytest.mark.parametrize("check", CHECKS.values(), ids=CHECKS)
+@pytest.mark.parametrize("check", dict.fromkeys(CHECKS.values()), ids=lambda check: check.tests[0])
 def test_example_passes_its_tests(check: Check, tmp_path: Path) -> None:
     released = released_manual(LATEST)
     for folder in "raftcoord", "cluster", "tests":

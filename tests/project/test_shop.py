@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -51,8 +52,9 @@ def test_served_shop_responds_as_the_page_shows(shop: Shop) -> None:
 
 @pytest.mark.parametrize("kind", DATABASES)
 def test_own_tests_pass(shop: Shop, kind: str) -> None:
+    options = f"-W error {os.environ.get('PYTEST_ADDOPTS', '')}"  # see test_released_examples
     with database(kind) as url:
-        status, output = shop.run(TEST, PYTEST_ADDOPTS="-W error", **url)
+        status, output = shop.run(TEST, PYTEST_ADDOPTS=options, **url)
         assert status == 0, output
 
 

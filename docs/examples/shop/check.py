@@ -6,9 +6,12 @@ import sys
 import time
 from collections import Counter
 
+import httpx
 from sqlalchemy import select
 
 from database import PIECES, Order, Part, Payment, engine, sessions
+from main import app
+from payments import send_webhooks
 
 OUTCOMES = {"rich shipped", "poor cancelled"}
 MIN_ORDERS = 5
@@ -18,18 +21,21 @@ MIN_ORDERS = 5
 async def await_orders() -> None:
     """Wait for the orders that the stopped copies have left, for up to 30 seconds."""
     deadline = time.monotonic() + 30
-    while time.monotonic() < deadline:
-        async with sessions() as db:
-            if not await db.scalar(select(Order).filter_by(status="pending")):
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop") as web:
+        while time.monotonic() < deadline:
+            async with sessions() as db:
+                pending = await db.scalar(select(Order).filter_by(status="pending"))
+            await send_webhooks(web)
+            if not pending:
                 return
-        await asyncio.sleep(0.2)
+            await asyncio.sleep(0.2)
 
 
 async def find_problems() -> list[str]:
     await await_orders()
     async with sessions() as db:
         orders = (await db.scalars(select(Order))).all()
-        payments = (await db.scalars(select(Payment).filter_by(status="charged"))).all()
+        payments = (await db.scalars(select(Payment).filter_by(status="succeeded"))).all()
         part = await db.get_one(Part, "bolt")
     await engine.dispose()
 

@@ -6,16 +6,22 @@ from sqlalchemy import update
 from sqlalchemy.ext.asyncio import AsyncSession
 
 import payments
-from database import TTL, Order, Part, sessions
+from database import TTL, Order, Part, Payment, sessions
 from raftcoord.client import Message, Saga, StepRefused
 from raftcoord.contrib import sql
 
 shop = sql.Database(sessions)
-checkout = Saga("checkout", ttl=TTL)
+checkout = Saga("checkout", db=shop, ttl=TTL)
 
 
 async def order_of(message: Message, db: AsyncSession) -> Order:
     return await db.get_one(Order, UUID(message.meta["order"]))
+
+
+async def give_back(payment: Payment) -> None:
+    """Refund a payment that has succeeded. The undo and the webhook may both do so."""
+    if payment.status == "succeeded":
+        await payments.refund(payment.id, key=f"refund/{payment.id}")
 
 
 @checkout.step(db=shop)
@@ -38,13 +44,18 @@ async def release(message: Message, db: AsyncSession) -> None:
 async def charge(message: Message) -> None:
     async with sessions() as db:
         order = await order_of(message, db)
-    if not await payments.charge(message.idempotency_key, order.account, order.total):
-        raise StepRefused("payment declined")
+    key = message.idempotency_key
+    if not await payments.find(reference=key):  # the provider forgets a key, but not a reference
+        await payments.create(order.id, order.account, order.total, key=key, reference=key)
 
 
 @charge.undo
 async def refund(message: Message) -> None:
-    await payments.refund(message.idempotency_key)
+    for payment in await payments.find(reference=message.idempotency_key):
+        await give_back(payment)
+
+
+checkout.wait_for("paid", timeout=1800)
 
 
 @checkout.on_commit(db=shop)

@@ -4,7 +4,7 @@ import asyncio
 import os
 from decimal import Decimal
 from typing import Any
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from sqlalchemy import BigInteger, Dialect, String, Text, TypeDecorator, make_url, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
@@ -77,10 +77,17 @@ class Payment(Base):
     """A record of the simulated provider."""
 
     __tablename__ = "provider_payments"
-    key: Mapped[str] = mapped_column(primary_key=True)
-    status: Mapped[str]  # "charged", "declined" or "refunded"
-    account: Mapped[str] = mapped_column(default="")
-    amount: Mapped[Decimal] = mapped_column(default=Decimal(0))
+    id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
+    key: Mapped[str | None] = mapped_column(unique=True)
+    created: Mapped[int] = mapped_column(BigInteger)
+    reference: Mapped[str] = mapped_column(index=True)
+    order: Mapped[UUID]
+    account: Mapped[str]
+    amount: Mapped[Decimal]
+    # Then "failed", or "succeeded" and perhaps "refunded".
+    status: Mapped[str] = mapped_column(default="processing")
+    refund_key: Mapped[str | None] = mapped_column(Text)
+    is_reported: Mapped[bool] = mapped_column(default=False)
 
 
 async def reset() -> None:

@@ -1,4 +1,4 @@
-"""One copy of the shop for `raftcoord local chaos`: a worker, and customers that keep ordering."""
+"""One copy of the shop for `raftcoord local chaos`: a worker, the provider and some customers."""
 
 import asyncio
 import random
@@ -6,9 +6,12 @@ import subprocess
 from uuid import uuid4
 
 import httpx
+from sqlalchemy import event
 from sqlalchemy.ext.asyncio import AsyncSession
 
+import payments
 from checkout import checkout
+from database import Order
 from main import app
 
 __all__ = ["checkout"]  # the worker imports it from here, and so gets the pauses
@@ -22,12 +25,15 @@ apart.
 """
 
 
-def pause_after_each_session() -> None:
+def pause_after_each_step() -> None:
+    # The sessions of steps load an order, and raftcoord's own do not.
+    event.listen(Order, "load", lambda _, query: query.session.info.update(is_step=True))
     close = AsyncSession.close
 
     async def close_and_pause(self: AsyncSession) -> None:
         await close(self)
-        await asyncio.sleep(random.choice(PAUSES))
+        if self.info.pop("is_step", False):
+            await asyncio.sleep(random.choice(PAUSES))
 
     AsyncSession.close = close_and_pause  # type: ignore[method-assign]
 
@@ -48,7 +54,8 @@ async def main() -> None:
     # A freeze can cost a request its database connection. The response is then 500.
     transport = httpx.ASGITransport(app, raise_app_exceptions=False)
     async with httpx.AsyncClient(transport=transport, base_url="http://shop") as web:
-        await asyncio.gather(*(keep_ordering(web) for _ in range(CUSTOMERS)))
+        customers = [keep_ordering(web) for _ in range(CUSTOMERS)]
+        await asyncio.gather(payments.keep_sending_webhooks(web), *customers)
 
 
 if __name__ == "__main__":
@@ -58,4 +65,4 @@ if __name__ == "__main__":
         finally:
             worker.terminate()
 else:
-    pause_after_each_session()
+    pause_after_each_step()

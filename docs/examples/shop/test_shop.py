@@ -19,7 +19,6 @@ from raftcoord.testing import MemoryCluster
 
 pytestmark = pytest.mark.anyio
 Work = Callable[[Saga], Awaitable[None]]
-PATH = f"/orders/{uuid4()}"
 BODY = {"account": "rich", "part": "bolt", "pieces": 2}
 SHIPPED = {"status": "shipped", "total": "20.20", "reason": None}
 ONE_ORDER = (2, Decimal("20.20"))
@@ -31,45 +30,64 @@ def anyio_backend() -> str:
     return "asyncio"
 
 
+class Customer:
+    """The customer of one order. Its id is new, because raftcoord remembers the keys of runs."""
+
+    def __init__(self, web: httpx.AsyncClient) -> None:
+        self.web = web
+        self.path = f"/orders/{uuid4()}"
+        self.body = dict(BODY)
+
+    async def order(self) -> Any:
+        """Place the order or repeat its request, and return the response's body."""
+        return (await self.web.put(self.path, json=self.body)).raise_for_status().json()
+
+    async def cancel(self) -> int:
+        return (await self.web.post(f"{self.path}/cancel")).status_code
+
+
 @pytest.fixture
-async def web() -> AsyncIterator[httpx.AsyncClient]:
+async def customer() -> AsyncIterator[Customer]:
     await reset()
     async with engine.begin() as db:  # a row of a failed test would start a run in this one
         outbox = "raftcoord.queue" if engine.name == "postgresql" else "raftcoord_outbox"
         await db.execute(text(f"delete from {outbox}"))
     async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop") as web:
-        yield web
+        yield Customer(web)
     await engine.dispose()  # its connections belong to this test's event loop
 
 
-async def order(web: httpx.AsyncClient, **changes: object) -> Any:
-    """Place the order or repeat its request, and return the response's body."""
-    return (await web.put(PATH, json=BODY | changes)).raise_for_status().json()
+async def finish(customer: Customer, work: Work) -> Any:
+    """Let the order reach its wait, send the webhooks, and return the order's outcome."""
+    await work(checkout)
+    await payments.send_webhooks(customer.web)
+    await work(checkout)
+    return await customer.order()
 
 
 async def taken() -> tuple[int, Decimal]:
-    """Return the pieces that have left the stock, and the money that the provider has charged."""
+    """Return the pieces that have left the stock, and the money that the provider has collected."""
     async with sessions() as db:
         pieces = PIECES - (await db.get_one(Part, "bolt")).pieces
-        amounts = await db.scalars(select(Payment.amount).filter_by(status="charged"))
+        amounts = await db.scalars(select(Payment.amount).filter_by(status="succeeded"))
         return pieces, sum(amounts, Decimal(0))
 
 
 def losing_responses() -> Any:
-    """Return a context manager in which the provider charges, but each call times out."""
-    charge = payments.charge
+    """Return a context manager in which the provider begins payments, but each call times out."""
+    create = payments.create
 
-    async def charge_and_time_out(key: str, account: str, amount: Decimal) -> bool:
-        await charge(key, account, amount)
+    async def create_and_time_out(*arguments: Any, **options: str) -> None:
+        await create(*arguments, **options)
         raise TimeoutError
 
-    return patch("payments.charge", charge_and_time_out)
+    return patch("payments.create", create_and_time_out)
 
 
-async def test_order_takes_stock_and_money(web: httpx.AsyncClient, raftcoord_work: Work) -> None:
-    assert (await order(web))["status"] == "pending"
-    await raftcoord_work(checkout)
-    assert await order(web) == SHIPPED
+async def test_order_takes_stock_and_money(customer: Customer, raftcoord_work: Work) -> None:
+    assert (await customer.order())["status"] == "pending"
+    assert await finish(customer, raftcoord_work) == SHIPPED
+    assert await customer.cancel() == 409
     assert await taken() == ONE_ORDER
 
 
@@ -78,45 +96,54 @@ async def test_order_takes_stock_and_money(web: httpx.AsyncClient, raftcoord_wor
     [({"account": "poor"}, "payment declined"), ({"pieces": PIECES + 1}, "sold out")],
 )
 async def test_refused_order_is_undone(
-    web: httpx.AsyncClient, raftcoord_work: Work, changes: dict[str, object], reason: str
+    customer: Customer, raftcoord_work: Work, changes: dict[str, object], reason: str
 ) -> None:
-    await order(web, **changes)
-    await raftcoord_work(checkout)
-    outcome = await order(web, **changes)
+    customer.body |= changes
+    await customer.order()
+    outcome = await finish(customer, raftcoord_work)
     assert (outcome["status"], outcome["reason"]) == ("cancelled", reason)
     assert await taken() == NOTHING
 
 
-async def test_unknown_part_is_rejected(web: httpx.AsyncClient) -> None:
-    assert (await web.put(PATH, json=BODY | {"part": "nut"})).status_code == 422
+async def test_unknown_part_and_order_are_rejected(customer: Customer) -> None:
+    assert (await customer.web.put(customer.path, json=BODY | {"part": "nut"})).status_code == 422
+    assert await customer.cancel() == 404
 
 
-async def test_repeated_request_charges_once(web: httpx.AsyncClient, raftcoord_work: Work) -> None:
+async def test_repeated_request_charges_once(customer: Customer, raftcoord_work: Work) -> None:
     for _ in range(2):
-        await order(web)
-        await raftcoord_work(checkout)
-    assert (await web.put(PATH, json=BODY | {"pieces": 3})).status_code == 409
+        await customer.order()
+        await finish(customer, raftcoord_work)
+    assert (await customer.web.put(customer.path, json=BODY | {"pieces": 3})).status_code == 409
     assert await taken() == ONE_ORDER
 
 
-async def test_lost_response_charges_once(web: httpx.AsyncClient, raftcoord_work: Work) -> None:
-    await order(web)
+async def test_lost_response_charges_once(customer: Customer, raftcoord_work: Work) -> None:
+    await customer.order()
     with losing_responses():
         await raftcoord_work(checkout)
+    with patch("payments.KEY_LIFETIME", 0):
+        assert await finish(customer, raftcoord_work) == SHIPPED
+    async with sessions() as db:
+        assert (await db.scalars(select(Payment.status))).all() == ["succeeded"]
+
+
+async def test_cancel_refunds_a_paid_order(customer: Customer, raftcoord_work: Work) -> None:
+    await customer.order()
     await raftcoord_work(checkout)
-    assert await order(web) == SHIPPED
+    await payments.send_webhooks(customer.web)
     assert await taken() == ONE_ORDER
 
+    assert await customer.cancel() == 202
+    assert (await finish(customer, raftcoord_work))["reason"] == "cancelled"
+    assert await taken() == NOTHING
 
-async def test_hanging_payment_is_refunded(
-    web: httpx.AsyncClient, raftcoord_work: Work, raftcoord_cluster: MemoryCluster
+
+async def test_late_payment_is_refunded(
+    customer: Customer, raftcoord_work: Work, raftcoord_cluster: MemoryCluster
 ) -> None:
-    await order(web)
-    with losing_responses():
-        await raftcoord_work(checkout)
-    assert await taken() == ONE_ORDER
-
-    raftcoord_cluster.advance(3601)  # the saga's default timeout is an hour
+    await customer.order()
     await raftcoord_work(checkout)
-    assert (await order(web))["status"] == "cancelled"
+    raftcoord_cluster.advance(1801)
+    assert (await finish(customer, raftcoord_work))["reason"] == "timeout"
     assert await taken() == NOTHING

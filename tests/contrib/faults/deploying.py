@@ -33,7 +33,7 @@ from itertools import permutations
 from operator import itemgetter
 from pathlib import Path
 from statistics import median
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from cluster.harness.child import Child, Helper
 from cluster.harness.waiting import PATIENCE, wait_for
@@ -392,7 +392,16 @@ def check_flat(periods: list[dict[str, Usage]]) -> None:
         assert late.threads <= early.threads + 2 * CONCURRENCY, text  # some are just ending
 
 
-def disturb(shop: Shop, changes: Sequence[Callable[[], None]], *, total: int, kills: int) -> None:
+class Disturbed(Protocol):
+    """What `disturb` needs of a shop."""
+
+    def advance(self, total: int) -> None: ...
+    def kill_worker(self, *, in_payment: bool) -> None: ...
+
+
+def disturb(
+    shop: Disturbed, changes: Sequence[Callable[[], None]], *, total: int, kills: int
+) -> None:
     """Advance to this many orders, and spread the changes and the kills evenly over them."""
     faults = [((number + 0.75) / (len(changes) + 1), each) for number, each in enumerate(changes)]
     for number in range(kills):
@@ -430,14 +439,20 @@ def run(folder: Path, *, runs: int, deployments: int, kills: int, backlog: int) 
         return shop.counts
 
 
-def main(run: Callable[..., Counter[str]], description: str) -> None:
-    """Run once, and print the counts. A violation ends the program with its assertion."""
+def main(run: Callable[..., Counter[str]], description: str, **defaults: int) -> None:
+    """Run once, and print the counts. A violation ends the program with its assertion.
+
+    Args:
+        defaults: further options of `run`.
+    """
     parser = argparse.ArgumentParser(description=description.partition("\n")[0])
     parser.add_argument("--runs", type=int, default=2_000)
     parser.add_argument("--deployments", type=int, default=2)
     parser.add_argument("--kills", type=int, default=10)
     # With 200, most "hanging" orders would time out in the queue, before their charge.
     parser.add_argument("--backlog", type=int, default=40, help="unfinished orders, at most")
+    for name, default in defaults.items():
+        parser.add_argument(f"--{name}", type=int, default=default)
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended too
     start = time.monotonic()
@@ -447,7 +462,7 @@ def main(run: Callable[..., Counter[str]], description: str) -> None:
     for name, number in sorted(counts.items()):
         print(f"{name}: {number}")
     seconds = time.monotonic() - start
-    print(f"passed in {seconds:.0f} s: only shipped orders are charged, and nothing leaks")
+    print(f"passed in {seconds:.0f} s: only shipped orders are charged")
 
 
 if __name__ == "__main__":

@@ -25,6 +25,11 @@ PACKAGES = {
     "asyncmy": ("asyncmy",),
     "django": ("Django", "asgiref", "sqlparse"),
     "dtmcli": ("dtmcli",),
+    "fastapi": (
+        *("fastapi", "annotated-doc", "starlette", "anyio", "sniffio"),
+        *("pydantic", "pydantic_core", "annotated-types", "typing-inspection"),
+        *("httpx", "httpcore", "uvicorn", "h11"),
+    ),
     "mysql.connector": ("mysql-connector-python",),
     "MySQLdb": ("mysqlclient",),
     "psycopg_pool": ("psycopg-pool",),
