@@ -25,7 +25,6 @@ from raftcoord.contrib import sql
 from raftcoord.local.data.layout import free_port
 from tests.client.harness import listed_transactions
 from tests.cluster.harness import LocalCluster, real_cluster
-from tests.cluster.load import ask
 from tests.contrib.faults.checkout_shop.world import Plan, World
 from tests.contrib.faults.deploying import POLL, STARTED, WORKERS, disturb, main
 from tests.contrib.harness import packages, servers
@@ -155,12 +154,8 @@ class Shop:
         self._web = self._start_web()
 
     def kill_leader(self) -> None:
-        def leader() -> str | None:
-            return ask(self._cluster.port, "GET", "/v1/status")["leader"]
-
-        name = wait_for(leader, "a leader", interval=POLL)
-        self._cluster.run("kill", name)
-        self._cluster.run("start", name)
+        leader = wait_for(lambda: self._cluster.status()["leader"], "a leader", interval=POLL)
+        self._cluster.run("kill", leader)
 
     def restart_database(self) -> None:
         self._server.restart()
