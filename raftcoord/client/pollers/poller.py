@@ -75,8 +75,8 @@ class Poller:
         if self._pause > MAX_PAUSE:
             text = (
                 f"pause is {self._pause:g} s, but a deployment polls keys at once, so at most"
-                f" {MAX_PAUSE:g} s are allowed. For work that must happen once in each period, use"
-                " a slot or a scheduler; see docs/guides/slots.md and schedules.md"
+                f" {MAX_PAUSE:g} s are allowed. For work that must happen once in each period, let"
+                " each round check what is due; see docs/guides/pollers.md"
             )
             raise Malformed(text, field="pause", allowed=f"at most {MAX_PAUSE:g} s")
         if db is not None and not isinstance(db, PollerDatabase):

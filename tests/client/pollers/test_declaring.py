@@ -20,7 +20,7 @@ class Plan(enum.IntEnum):
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"pause": 61}, "use a slot or a scheduler"),
+        ({"pause": 61}, "check what is due"),
         ({"pause": -1}, "pause"),
         ({"pause": 1, "refresh": 0}, "refresh"),
         ({"pause": 1, "timeout": 0}, "timeout"),
