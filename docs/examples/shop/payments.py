@@ -1,10 +1,11 @@
 """A stand-in for a payment provider. Replace it with calls to your provider's API.
 
 Like a real provider, it commits by itself, decides a payment later, and forgets idempotency keys.
-`python payments.py` decides the payments, and sends their webhooks to the shop.
+`python payments.py URL` decides the payments, and sends their webhooks to the shop at that URL.
 """
 
 import asyncio
+import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -74,4 +75,4 @@ async def keep_sending_webhooks(shop: httpx.AsyncClient) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(keep_sending_webhooks(httpx.AsyncClient(base_url="http://localhost:8000")))
+    asyncio.run(keep_sending_webhooks(httpx.AsyncClient(base_url=sys.argv[1])))
