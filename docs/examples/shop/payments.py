@@ -75,4 +75,4 @@ async def keep_sending_webhooks(shop: httpx.AsyncClient) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(keep_sending_webhooks(httpx.AsyncClient(base_url=sys.argv[1])))
+    asyncio.run(keep_sending_webhooks(httpx.AsyncClient(base_url=sys.argv[1], trust_env=False)))
