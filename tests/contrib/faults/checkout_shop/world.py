@@ -29,7 +29,7 @@ class Plan(NamedTuple):
         charge: the fate of the first request for a payment. A "delayed" one fails, and arrives
             later. With "forgotten", the provider does not recognize its key again.
         webhook: "early" precedes the response to that request, and "late" follows the order's end.
-        cancel: "paid" is sent during the step after the wait.
+        cancel: "paid" is sent during the step after the wait, and "last" races with the commit.
     """
 
     account: str
@@ -47,7 +47,7 @@ class Plan(NamedTuple):
             account=rng.choice(["poor", *["rich"] * 7]),
             charge=rng.choice([*faults, *["answered"] * 8]),
             webhook=rng.choice(["late", *["early"] * 2, *["random"] * 7]),
-            cancel=rng.choice(["at once", "paid", *["random"] * 2, *["never"] * 6]),
+            cancel=rng.choice(["at once", "paid", *["random", "last"] * 2, *["never"] * 6]),
             loses_refund=rng.random() < 0.3,
             repeats_webhook=rng.random() < 0.3,
             delays=tuple(rng.uniform(0, MAX_DELAY) for _ in range(3)),
@@ -161,7 +161,10 @@ class World(ThreadingHTTPServer):
         return response is not None
 
     def on_pack(self, order: str) -> None:
-        if self.plans[order].cancel == "paid" and not self._cancel(order):
+        plan = self.plans[order]
+        if plan.cancel == "last":
+            self._later(plan.delays[0], partial(self._cancel, order))
+        elif plan.cancel == "paid" and not self._cancel(order):
             raise ConnectionError
 
     # The provider.
