@@ -43,7 +43,7 @@ class Customer:
         return (await self.web.put(self.path, json=self.body)).raise_for_status().json()
 
     async def cancel(self) -> int:
-        return (await self.web.post(f"{self.path}/cancel")).status_code
+        return int((await self.web.post(f"{self.path}/cancel")).status_code)
 
 
 @pytest.fixture
@@ -77,7 +77,7 @@ def losing_responses() -> Any:
     """Return a context manager in which the provider begins payments, but each call times out."""
     create = payments.create
 
-    async def create_and_time_out(*arguments: Any, **options: str) -> None:
+    async def create_and_time_out(*arguments: Any, **options: Any) -> None:
         await create(*arguments, **options)
         raise TimeoutError
 
