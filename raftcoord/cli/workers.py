@@ -14,6 +14,7 @@ from raftcoord.cli.shared.common import (
 )
 from raftcoord.cli.shared.durations import short_duration
 from raftcoord.cli.shared.prefixes import readable_prefixes
+from raftcoord.cli.transactions.saga_rows import BUILT_IN, explained
 from raftcoord.client import Client
 from raftcoord.client.extensions import each_response
 from raftcoord.shared.saga_hooks import is_hook
@@ -32,6 +33,7 @@ def workers(client: Client, as_json: bool) -> None:
     A `silent` worker has stopped renewing its sessions: it is dead, frozen or cut off. It leaves
     the list when they expire. The second table has each worker's 20 longest-running steps. If a
     worker cannot relay a database, a further column names that, and the worker's log has the cause.
+    A run that waits for a signal or a second undo has no worker; `raftcoord tx ls` lists it.
 
     A process without a version is not a `raftcoord worker`, but a program that calls `work` or
     `run`. It is listed only while it executes a run or has a poller.
@@ -92,6 +94,8 @@ def _poller(poller: _Record) -> str:
 
 
 def _function(run: _Record) -> str:
+    if run["step"] in BUILT_IN:
+        return explained(run["step"])
     if run["interrupted"]:
         return f"{run['step']} or its undo"
     is_undo = run["undoing"] and not is_hook(run["step"])

@@ -30,8 +30,9 @@ from raftcoord.cli.shared.common import (
 )
 from raftcoord.cli.shared.durations import short_duration
 from raftcoord.cli.shared.prefixes import narrow, readable_prefixes
-from raftcoord.cli.transactions import saga_hooks, saga_runs
+from raftcoord.cli.transactions import saga_hooks, saga_pauses, saga_runs
 from raftcoord.cli.transactions.lists import marked_entries, problems_of
+from raftcoord.cli.transactions.saga_rows import BUILT_IN, explained, has_row
 from raftcoord.client import Client
 from raftcoord.client.extensions import (
     connection_in_background,
@@ -72,6 +73,14 @@ _FORGETTING_STEPS = {
 }
 """The same for the run of a `Saga`."""
 _FORGETTING_HOOKS = "No worker will call these hooks any more, so do their work by hand: {names}."
+_FORGETTING_SECOND_UNDOS = (
+    "These steps are undone, but no worker will undo them a second time, so check by hand that"
+    " none takes effect late: {names}."
+)
+_FORGETTING_ROW = (
+    "Unless the run's row in the application's database is already committed or aborted, the relay"
+    " will mark it `lost`, and `raftcoord tx backlog` will fail until you delete it."
+)
 _SHRINKING = (
     "Its participants, results, attempts and meta will be deleted. Its id, key and outcome stay"
     " until its retention ends; until then, it cannot run twice."
@@ -147,8 +156,9 @@ def _find(client: Client, name: str, *, by_key: bool) -> Record:
 @click.option(
     "--state",
     type=click.Choice(["open", "committed", "aborted", "undoing", "finished", "lost"]),
-    help="Filter by state. undoing: aborted, with work left to undo. lost: open in the backup that"
-    " the cluster was restored from; listed only with this filter.",
+    help="Filter by state. open includes queued and waiting. undoing: aborted, with work left to"
+    " undo; includes settling. lost: open in the backup that the cluster was restored from; listed"
+    " only with this filter.",
 )
 @click.option(
     "--outcome",
@@ -173,6 +183,9 @@ def list_transactions(
     failed `tries`. `next` is the time until its next attempt. `detail` is the last error, or else
     the outcome. `began` is in local time, and too late by the cluster's outages since then.
     `problem` has the values of --problem. Empty columns are omitted.
+
+    Three states of a `Saga`'s run are no fault. `queued`: it comes from an outbox, and no worker
+    has taken it yet. `waiting`: it waits for a signal. `settling`: only a second undo is left.
     """
     records = marked_entries(client, prefix or "", **filters)
     records.sort(key=getter("id"))
@@ -206,20 +219,19 @@ def _summary(record: Record) -> dict[str, object]:
     step, *others = _awaited(record) or [""]
     part = record["participants"].get(step, {})
     retries = _retries(part)
-    outcome = [_outcome(record), saga_runs.refusal(record)]
+    error = retries.get("error") or _last_failure(record, part)
+    outcome = [_outcome(record), saga_runs.refusal(record), saga_pauses.describe(record)]
     outcome += [f"{name} refused" for name in saga_hooks.refused(record)]
     return {
         "id": record["id"],
         "key": record.get("key"),
-        "state": _state(record),
+        "state": _shown_state(record),
         "step": f"{step} +{len(others)}" if others else step,
         "age": short_duration(record.get("age")),
         "began": time_of_day(record.get("age")),
         "tries": retries.get("attempts"),
         "next": _next_attempt(retries),
-        "detail": retries.get("error")
-        or _last_failure(record, part)
-        or "; ".join(filter(None, outcome)),
+        "detail": "; ".join(filter(None, [BUILT_IN.get(step), *([error] if error else outcome)])),
         "problem": ",".join(record.get("problems", ())),
     }
 
@@ -236,6 +248,8 @@ def _has_turn(retries: Record) -> bool:
 
 def _last_failure(record: Record, part: Record) -> str | None:
     """Return the error of a participant's last attempt, unless the transaction has moved on."""
+    if "pause" in part:  # a later attempt has paused, and that leaves no trace in the history
+        return None
     last = part.get("attempts", [{}])[-1]
     return last["text"] if last.get("failed") and last["decision"] == record["decision"] else None
 
@@ -250,7 +264,7 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
     if as_json:
         show(record, as_json, {})
         return
-    locks = lock_names(record)
+    step = saga_hooks.current_step(record)
     is_unfinished = _state(record) in _UNFINISHED
     refusal = saga_runs.refusal(record)
     problems = []
@@ -259,23 +273,32 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
     _print_fields(
         id=record["id"],
         key=record.get("key"),
-        state=_state(record),
+        state=_shown_state(record),
         outcome=f"abort ({refusal})" if refusal else _outcome(record),
         failed_guard=_json(record, "guard"),
         ask=record.get("ask"),
-        step=saga_hooks.current_step(record),
+        step=step and explained(step),
+        pause=saga_pauses.describe(record),
         age=short_duration(record.get("age")),
         began=time_of_day(record.get("age"), full=True),
-        time_left=short_duration(record.get("expires_in")),
+        time_left="all: the timeout starts when a worker first takes the run"
+        if record.get("queued")
+        else short_duration(record.get("expires_in")),
         options=_json(record, "options"),
         meta=_json(record, "meta"),
         details=record.get("shrunk") and "deleted to save memory; only the above is left",
-        worker=saga_runs.describe_worker(client, locks, is_unfinished=is_unfinished),
+        worker=saga_runs.describe_worker(client, record, is_unfinished=is_unfinished),
         problem=", ".join(problems),
     )
+    if record.get("shrunk"):  # `outcome` names the refusing step, and no other is left
+        return
+    awaited = _awaited(record)
     for name, part in record["participants"].items():
-        click.echo(f"\n{printable(name)}: {_progress(record, name)}")
+        if name in BUILT_IN and name not in awaited:
+            continue
+        click.echo(f"\n{printable(explained(name))}: {_progress(record, name)}")
         retries = _retries(part)
+        pause_end = saga_pauses.pause_end(record, name)
         _print_fields(
             "  ",
             result="could not be stored" if part.get("result_dropped") else _json(part, "result"),
@@ -283,6 +306,7 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
             failed_tries=retries.get("attempts"),
             last_error=retries.get("error"),
             next_try=_next_attempt(retries),
+            **{"second_undo" if record["decision"] else "deadline": pause_end},
         )
         for attempt in part.get("attempts", ()):
             _print_fields("  ", attempt=_attempt(record, name, attempt))
@@ -336,7 +360,8 @@ def retry(
 ) -> None:
     """Repeat the failed requests and in-process steps now, without waiting for the backoff.
 
-    Name one transaction, or select several: they must match all the filters that are given.
+    Name one transaction, or select several: they must match all the filters that are given. A wait
+    for a signal, or for a second undo, is no failure, and is not cut short.
     """
     if (name is not None) == (everything or any(filters.values())):
         raise click.UsageError("pass either ID_OR_KEY, or --all or a filter such as --url")
@@ -355,7 +380,8 @@ def _retry_one(client: Client, record: Record, as_json: bool) -> None:
     called = ", ".join(name for name, part in parts if _has_turn(part.get("callback", {})))
     failed = ", ".join(name for name, part in parts if "failure" in part)
     if not called and not failed:
-        raise _nothing_to_do(record, "has no request to retry")
+        pause = saga_pauses.describe(record)
+        raise _nothing_to_do(record, "has no request to retry" + (f": {pause}" if pause else ""))
     sentences = [
         called and f"The leader calls {called} now.",
         failed and f"A running worker repeats {failed} within seconds.",
@@ -418,6 +444,8 @@ def rollback(client: Client, record: Record, as_json: bool) -> None:
         else "Participants must undo their parts"
     )
     text = f"Transaction {record['id']} is aborted. {who}{order}."
+    if has_row(record):
+        text += " Its row accepts signals until a worker takes the run, and the undos get them."
     _report(_post(client, record["id"], "rollback"), text, as_json)
 
 
@@ -437,9 +465,14 @@ def forget(client: Client, record: Record, yes: bool, force: bool, as_json: bool
     therefore waits up to 5 s until no process has the run, and otherwise changes nothing.
     """
     number, state = record["id"], _state(record)
+    if wait := saga_pauses.current_wait(record):
+        raise TransactionOpen(
+            f"transaction {number} is not stuck, but waits for the signal {wait}; to abort it, run"
+            " `raftcoord tx rollback`"
+        )
     if state == "open":
         raise TransactionOpen(f"transaction {number} is open; run `raftcoord tx rollback` first")
-    if state != "lost" and not record["participants"]:
+    if state != "lost" and (record.get("shrunk") or not record["participants"]):
         raise _nothing_to_do(record, "has no details left")
     consequence = _consequence(record)
     pending = [name for name, part in record["participants"].items() if part.get("callback")]
@@ -469,14 +502,18 @@ def forget(client: Client, record: Record, yes: bool, force: bool, as_json: bool
 def _consequence(record: Record) -> str:
     """Say what `forget` gives up, or deletes."""
     state = _state(record)
-    if state not in ("committed", "undoing"):
-        return _FORGETTING.get(state, _SHRINKING)
-    others = ", ".join(name for name in _unacknowledged(record) if not is_hook(name))
-    hooks = ", ".join(saga_hooks.unfinished(record))
+    if state not in _FORGETTING:
+        return _SHRINKING
+    undone = saga_pauses.undone_once(record)
+    left = [name for name in _unacknowledged(record) if name not in undone]
+    others = ", ".join(name for name in left if not is_hook(name) and name not in BUILT_IN)
+    hooks = ", ".join(name for name in saga_hooks.unfinished(record) if name not in BUILT_IN)
     texts = _FORGETTING_STEPS if saga_runs.is_run(record) else _FORGETTING
     sentences = [
-        others and texts[state].format(names=others),
+        _FORGETTING[state] if state == "lost" else others and texts[state].format(names=others),
+        _FORGETTING_SECOND_UNDOS.format(names=", ".join(undone)) if undone else "",
         hooks and _FORGETTING_HOOKS.format(names=hooks),
+        _FORGETTING_ROW if left and has_row(record) else "",
     ]
     return " ".join(filter(None, sentences))
 
@@ -521,11 +558,20 @@ def _report(response: Record, text: str, as_json: bool) -> None:
 
 
 def _nothing_to_do(record: Record, why: str) -> StateError:
-    return StateError(f"transaction {record['id']} is {_state(record)} and {why}")
+    return StateError(f"transaction {record['id']} is {_shown_state(record)} and {why}")
 
 
 def _state(record: Record) -> str:
     return "undoing" if record.get("undoing") else str(record["state"])
+
+
+def _shown_state(record: Record) -> str:
+    """Return the state, or a more exact word for a run that has nothing to do yet."""
+    if record.get("queued"):
+        return "queued"
+    if saga_pauses.current_wait(record):
+        return "waiting"
+    return "settling" if saga_pauses.is_settling(record) else _state(record)
 
 
 def _outcome(record: Record) -> str | None:

@@ -4,7 +4,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from raftcoord.shared.saga_hooks import is_hook, is_hook_of
+from raftcoord.cli.transactions.saga_pauses import undone_once
+from raftcoord.shared.saga_hooks import GATE, is_hook, is_hook_of
 
 Record = Mapping[str, Any]
 _REFUSAL: Final = re.compile(r"[\w.]*\bStepRefused\b")
@@ -12,8 +13,10 @@ _REFUSAL: Final = re.compile(r"[\w.]*\bStepRefused\b")
 
 
 def current_step(record: Record) -> str | None:
-    """Return the field `step`, but never a hook that only has to vote."""
+    """Return the field `step`, but skip the participants that `whose_turn` omits."""
     step: str | None = record.get("step")
+    if step is not None and record.get("undoing"):
+        return whose_turn(record)[-1]
     if step is None or record["decision"] or not is_hook(step):
         return step
     missing = (name for name, part in record["participants"].items() if not part["vote"])
@@ -21,11 +24,18 @@ def current_step(record: Record) -> str | None:
 
 
 def whose_turn(record: Record) -> list[str]:
-    """Return the participants that must still vote or acknowledge, without hooks that wait."""
+    """Return the participants that must still vote or acknowledge, without hooks that wait.
+
+    A second undo delays no other function, and `GATE` has no undo. So they count only if nothing
+    else is left, or if they fail.
+    """
     parts, decision = record["participants"].items(), record["decision"]
     if decision is None:
         return [name for name, part in parts if not part["vote"] and not is_hook(name)]
     pending = [name for name, part in parts if not part["acked"]]
+    skipped = [GATE, *undone_once(record)]
+    idle = [name for name, part in parts if name in skipped and "failure" not in part]
+    pending = [name for name in pending if name not in idle] or pending
     return [name for name in pending if not is_hook_of(name, decision)] or pending
 
 

@@ -8,10 +8,12 @@ from urllib.parse import quote
 
 from raftcoord.cli.shared.common import get, warn
 from raftcoord.cli.shared.durations import short_duration
+from raftcoord.cli.transactions import saga_pauses
+from raftcoord.cli.transactions.saga_rows import has_row
 from raftcoord.client import Client, LockTimeout
 from raftcoord.errors import CallerError, Forbidden, LimitReached, Malformed, StateError
 from raftcoord.server.runs.names import FORGETTING, lock_names
-from raftcoord.shared.saga_hooks import is_hook
+from raftcoord.shared.saga_hooks import GATE, is_hook
 
 FORGET_WAIT = 5.0
 """Seconds that `tx forget` waits for a run's lock. A worker releases it after each failure."""
@@ -25,11 +27,20 @@ def is_run(record: Mapping[str, Any]) -> bool:
 
 
 def refusal(record: Mapping[str, Any]) -> str | None:
-    """Name the step whose refusal has aborted a run, such as `charge refused`."""
-    if record.get("reason") != "vote" or not is_run(record):
+    """Name the step whose refusal has aborted a run, such as `charge refused`.
+
+    In a run with a row, a cancel or the deadline of a wait is a refusal too, by the next step. Only
+    its result tells them apart, so the text has that, and blames no step.
+    """
+    if record.get("reason") != "vote" or not (is_run(record) or record.get("shrunk")):
         return None
-    parts = record["participants"].items()
-    return next((f"{name} refused" for name, part in parts if part["vote"] == "abort"), None)
+    parts = record["participants"]
+    name = next((name for name, part in parts.items() if part["vote"] == "abort"), None)
+    if name is None or not has_row(record):
+        return name and f"{name} refused"
+    place = "stopped before the commit" if name == GATE else f"stopped at {name}"
+    cause = parts[name].get("result")
+    return f"{place}: {cause}" if isinstance(cause, str) else place
 
 
 def describe_step(record: Mapping[str, Any], name: str) -> str:
@@ -41,6 +52,10 @@ def describe_step(record: Mapping[str, Any], name: str) -> str:
         if one["vote"] != "commit" and not is_hook(each)
     )
     is_reached = bool(part["vote"]) or name == next(missing, None)
+    if name in saga_pauses.undone_once(record):
+        return "undone, awaits its second undo"
+    if name == saga_pauses.current_wait(record):
+        return "waits for its signal"
     if part["vote"] == "abort":
         return "refused" if part["acked"] else "refused, not undone"
     if record["decision"] == "abort":
@@ -56,14 +71,18 @@ def describe_step(record: Mapping[str, Any], name: str) -> str:
     return "not done" if is_reached else "not started"
 
 
-def describe_worker(client: Client, names: list[str], *, is_unfinished: bool) -> str | None:
+def describe_worker(
+    client: Client, record: Mapping[str, Any], *, is_unfinished: bool
+) -> str | None:
     """Say which process has a run. A finished one can have a process after a forced `forget`."""
-    if not names:
+    if not (names := lock_names(record)):
         return None
     try:
         holder = _holder(client, names)
     except Forbidden:
         return f"unknown: {_may_not_read(names)}" if is_unfinished else None
+    if holder is None and saga_pauses.is_paused(record):
+        return "none is needed now"
     return holder or ("no worker has this run" if is_unfinished else None)
 
 

@@ -5,6 +5,7 @@ from urllib.parse import quote
 
 from raftcoord.client import Client
 from raftcoord.client.extensions import request
+from raftcoord.shared.saga_hooks import GATE, RECORD
 
 DAY = 86_400
 
@@ -65,3 +66,37 @@ class RunWithHooks(Run):
             self.send("acks", participant=self.HOOKS["abort"])
         self.send("acks", participant="a")
         return self.HOOKS[decision]
+
+
+class RunWithRow(Run):
+    """A run of `Saga(db=)` with the steps `a` and `b`, and then the wait `paid`."""
+
+    def __init__(self, client: Client, key: str = "1", **fields: Any) -> None:
+        super().__init__(client, key, participants=["a", "b", "paid", GATE, RECORD], **fields)
+
+    def pause(self, step: str, seconds: float, decision: str | None = None) -> None:
+        self.send("failures", participant=step, decision=decision, error="", pause=seconds)
+
+    def begin_wait(self, seconds: float) -> None:
+        """Reach the wait, whose first attempt fails."""
+        self.succeed("ab")
+        self.fail("paid")
+        self.pause("paid", seconds)
+
+    def undo_once(self, seconds: float) -> None:
+        """Abort the run in step `b`, and undo that step at the second attempt. `a` is left."""
+        self.succeed("a")
+        self.send("rollback")
+        self.fail("b", "abort")
+        self.pause("b", seconds, "abort")
+
+    def reach_gate(self) -> None:
+        for step in ("a", "b", "paid"):
+            self.send("votes", participant=step, vote="commit")
+
+    def reach_record(self) -> None:
+        """Commit the run at its gate, and acknowledge all its steps."""
+        for name in (GATE, RECORD):
+            self.send("votes", participant=name, vote="commit")
+        for step in ("a", "b", "paid", GATE):
+            self.send("acks", participant=step)

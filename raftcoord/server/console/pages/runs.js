@@ -1,9 +1,9 @@
-// The lock of a `Saga`'s run, which tells whether a process is executing it.
+// A `Saga`'s run: its hooks, pauses and row, and the lock that tells whether a process executes it.
 
 import { h } from "../dom.js";
 import { Refused, ask, look, path } from "../node.js";
 import { full, link, quiet } from "../parts/cells.js";
-import { may, passed } from "../state.js";
+import { left, may, passed } from "../state.js";
 import { duration, say, t } from "../texts.js";
 
 /** Seconds that forgetting waits for the lock; below the timeout of a request. */
@@ -16,15 +16,70 @@ export const isUnfinished = (one) => one.undoing || ["open", "committed"].includ
 /** Return the decision that a participant follows if it is a hook, as in `saga_hooks.py`. */
 export const hookOf = (name) => /^\(on_(commit|abort)\) /.exec(name)?.[1];
 
+/** The last step of a run that has a row in the application's database; as in `saga_hooks.py`. */
+export const GATE = "(commit)";
+/** The participants that only update that row, with the keys of their explanations. */
+const BUILT_IN = new Map([
+  [GATE, "built-in-gate"],
+  ["(on_commit) (record)", "built-in-record"],
+]);
+
+export const hasRow = (one) => GATE in one.participants;
+export const isBuiltIn = (name) => BUILT_IN.has(name);
+
+/** Return a participant's name, with its explanation if it is built in. */
+export const explained = (name) => (isBuiltIn(name) ? t(BUILT_IN.get(name), { name }) : name);
+
+/** Return the name of the step, undo or hook that a participant's turn calls. */
+export const functionOf = (name, isUndoing) =>
+  isUndoing && !hookOf(name) && !isBuiltIn(name) ? t("undo-of", { name }) : explained(name);
+
+/** Return the participants that have not acknowledged the decision. */
+export const pendingOf = ({ participants }) =>
+  Object.keys(participants).filter((name) => !participants[name].acked);
+
+/** Return the wait whose signal an open run is waiting for. After its pause, it needs a worker. */
+export const currentWait = ({ state, participants }) =>
+  state === "open" ? Object.keys(participants).find((name) => participants[name].pause) : undefined;
+
+/** Return the steps that await their second undo, due or not. */
+export const undoneOnce = (one) =>
+  one.undoing ? pendingOf(one).filter((name) => "pause" in one.participants[name]) : [];
+
+/** Return whether only second undos are left of a run, and none of them is due. */
+export const isSettling = (one) =>
+  undoneOnce(one).length > 0 && pendingOf(one).every((name) => one.participants[name].pause);
+
+/** Return the seconds that are left of a pause. The run's own timeout also ends a wait. */
+export const pauseLeft = (one, name, read) =>
+  left(Math.min(one.participants[name].pause, one.expires_in ?? Infinity), read);
+
+/** Say what a paused run waits for, and for how long. Return null for any other. */
+export function describePause(one, read) {
+  const name = currentWait(one);
+  if (name !== undefined)
+    return t("waiting-text", { name, time: duration(pauseLeft(one, name, read)) });
+  if (!isSettling(one)) return null;
+  const seconds = Math.min(...undoneOnce(one).map((step) => pauseLeft(one, step, read)));
+  return t("settling-text", { time: duration(seconds) });
+}
+
 /** Return the hooks that follow a run's decision, and have not ended. */
 export const unfinishedHooks = ({ decision, participants }) =>
   Object.keys(participants).filter((name) => hookOf(name) === decision && !participants[name].acked);
 
-/** Return the step or hook that a run waits for. A hook's vote means nothing, and is skipped. */
+/**
+ * Return the step or hook that a run waits for. A hook's vote means nothing, a second undo delays
+ * no other function, and `GATE` has no undo, so they are skipped.
+ */
 export function currentStep(one) {
   const parts = Object.entries(one.participants).filter(([name]) => !hookOf(name));
-  if (one.decision)
-    return (parts.every(([, part]) => part.acked) && unfinishedHooks(one)[0]) || one.step;
+  if (one.decision) {
+    const idle = [GATE, ...undoneOnce(one)];
+    const steps = pendingOf(one).filter((name) => !hookOf(name) && !idle.includes(name));
+    if (!steps.length) return unfinishedHooks(one)[0] ?? one.step;
+    return idle.includes(one.step) ? steps.at(-1) : one.step;
+  }
   return one.step && hookOf(one.step) ? parts.find(([, part]) => !part.vote)?.[0] : one.step;
 }
 
@@ -36,7 +91,7 @@ export const isRun = (one) => lockNames(one).length > 0;
 
 /** Return the step whose refusal has aborted a run, or undefined. */
 export const refusedStep = (one) =>
-  one.reason === "vote" && isRun(one)
+  one.reason === "vote" && (isRun(one) || one.shrunk)
     ? Object.keys(one.participants).find((name) => one.participants[name].vote === "abort")
     : undefined;
 
@@ -69,7 +124,8 @@ export function worker(one, read) {
     return say("run-held", { process, time: duration(held_for + passed(read)) });
   }
   if (!isUnfinished(one) || !isRun(one)) return null;
-  return quiet(isHidden(one) ? t("run-hidden", { lock: lockNames(one)[0] }) : t("run-free"));
+  if (isHidden(one)) return quiet(t("run-hidden", { lock: lockNames(one)[0] }));
+  return quiet(describePause(one, read) ? t("run-paused") : t("run-free"));
 }
 
 /** Return the `form` and the `run` of a dialog that calls `forget` once no process has the run. */

@@ -3,8 +3,19 @@
 import { h } from "../dom.js";
 import { ago, badge, full, json } from "../parts/cells.js";
 import { left } from "../state.js";
-import { duration, t } from "../texts.js";
-import { currentStep, hookOf, isHidden, isRun } from "./runs.js";
+import { duration, moment, t } from "../texts.js";
+import {
+  currentStep,
+  currentWait,
+  explained,
+  hookOf,
+  isBuiltIn,
+  isHidden,
+  isRun,
+  isUnfinished,
+  pauseLeft,
+  undoneOnce,
+} from "./runs.js";
 
 /** Attempts that a node keeps per participant: `KEPT_ATTEMPTS` of `bounds.py`. */
 const KEPT = 8;
@@ -15,6 +26,8 @@ const LOOKS = {
   voted: ["✓", ""],
   current: ["…", "warn"],
   waiting: ["…", "idle"],
+  "awaits-signal": ["…", ""],
+  "undone-once": ["↩", "idle"],
   due: ["…", "warn"],
   failing: ["!", "ill"],
   "undo-failing": ["↩", "ill"],
@@ -32,7 +45,7 @@ const LOOKS = {
 /** Start of the failure that a worker records before it acknowledges a hook that has refused. */
 const REFUSAL = /^[\w.]*\bStepRefused\b/;
 
-/** Render the participants in the order of `transaction.order`. */
+/** Render the participants in their `order`; a built-in one only while it holds up the run. */
 export function timeline(transaction, read) {
   const isSaga = transaction.ask === "in_order";
   let isReached = true;
@@ -42,7 +55,11 @@ export function timeline(transaction, read) {
       ? hookStatus(transaction, name, part)
       : statusOf(transaction, name, part, isReached);
     if (isSaga && part.vote !== "commit") isReached = false;
-    return step(name, part, status, lastError(transaction, part), read);
+    const error = lastError(transaction, part);
+    const holdsUp = isUnfinished(transaction) && (error || name === currentStep(transaction));
+    if (isBuiltIn(name) && !holdsUp) return null;
+    const end = part.pause > 0 && pauseEnd(transaction, name, read);
+    return step(name, part, { status, error, end }, read);
   });
   return h("ol", { class: isSaga ? "card timeline ordered" : "card timeline" }, items);
 }
@@ -51,10 +68,12 @@ export function timeline(transaction, read) {
 function statusOf(transaction, name, part, isReached) {
   const { ask, state, decision } = transaction;
   const { vote, acked, attempts, callback } = part;
+  if (name === currentWait(transaction)) return "awaits-signal";
   if (vote === "abort") return "refused";
   if (decision === "commit") return acked || isRun(transaction) ? "done" : "unacknowledged";
   if (decision === "abort") {
     if (ask && lastError(transaction, part)) return "undo-failing";
+    if (undoneOnce(transaction).includes(name)) return "undone-once";
     if (!acked) return ask ? "not-undone" : "unacknowledged";
     return isReached || vote || attempts ? "undone" : "not-started";
   }
@@ -83,16 +102,24 @@ function hookStatus({ state, decision }, name, part) {
 }
 
 /** Return the error of the request that a participant keeps failing, if any. */
-export function lastError({ decision }, { callback, attempts, vote, acked }) {
+export function lastError({ decision }, { callback, attempts, vote, acked, pause, failure }) {
   const last = attempts?.at(-1);
   if (acked || last?.ongoing) return null;
+  if (pause !== undefined && !failure) return null; // an attempt that pauses is not in the history
   if (callback) return callback.active && callback.attempts > 0 ? callback.error : null;
   // A worker records only its failures, so the last attempt of a finished step can be one.
   const isCurrent = last?.decision === decision && (decision !== null || !vote);
   return isCurrent && last.failed ? last.text || t("failed") : null;
 }
 
-function step(name, part, status, error, read) {
+/** Say when a participant's pause ends, also by the browser's clock. */
+function pauseEnd(transaction, name, read) {
+  const seconds = pauseLeft(transaction, name, read);
+  const values = { time: duration(seconds), at: moment(new Date(Date.now() + seconds * 1000)) };
+  return transaction.decision ? t("second-undo-in", values) : t("deadline-in", values);
+}
+
+function step(name, part, { status, error, end }, read) {
   const { callback, failure, attempts = [] } = part;
   const [mark, tone] = LOOKS[status];
   return h(
@@ -102,7 +129,7 @@ function step(name, part, status, error, read) {
     h(
       "h3",
       null,
-      full(name),
+      full(explained(name)),
       badge(t(`step.${status}`), tone),
       callback && h("small", { class: "name" }, callback.url),
     ),
@@ -115,6 +142,7 @@ function step(name, part, status, error, read) {
       ),
     callback?.active && h("p", null, retries(callback, read, "calling")),
     failure && h("p", null, retries(failure, read, "attempt-due")),
+    end && h("p", null, h("small", null, end)),
     "result" in part && h("p", null, h("small", null, t("result")), " ", json(part.result)),
     part.result_dropped && h("p", null, h("small", null, t("result-dropped"))),
   );

@@ -13,13 +13,22 @@ import { has, number, say, t } from "../texts.js";
 import { countStates, isUnknownSaga } from "./matches.js";
 import { retryAll } from "./retries.js";
 import {
+  GATE,
   currentStep,
+  currentWait,
+  describePause,
+  functionOf,
   guarded,
+  hasRow,
   holderOf,
   hookOf,
+  isBuiltIn,
   isRun,
+  isSettling,
   isUnfinished,
+  pendingOf,
   refusedStep,
+  undoneOnce,
   unfinishedHooks,
   worker,
 } from "./runs.js";
@@ -28,7 +37,14 @@ import { namesIn } from "./values.js";
 
 /** The filters of the list; the first is the default. A node's list of all omits lost ones. */
 const FILTERS = ["open", "committed", "undoing", "aborted", "finished", "all", "lost"];
-const TONES = { queued: "idle", committed: "warn", undoing: "warn", aborted: "idle", lost: "ill" };
+const TONES = {
+  queued: "idle",
+  committed: "warn",
+  undoing: "warn",
+  settling: "idle",
+  aborted: "idle",
+  lost: "ill",
+};
 const BEGIN = { participants: ["orders-db", "stock-db"], timeout: 60 };
 
 const OUTCOMES = ["commit", "abort"];
@@ -175,9 +191,16 @@ function isFailing(one) {
   return Object.values(one.participants).some((part) => lastError(one, part) && isNeeded(part));
 }
 
+/** Return the state, or a more exact word for a run that has nothing to do yet. */
+function shownState(one) {
+  if (one.queued) return "queued";
+  if (currentWait(one) !== undefined) return "waiting";
+  return isSettling(one) ? "settling" : stateOf(one);
+}
+
 /** Render the state. That of a finished transaction does not tell its decision. */
 function stateBadge(one) {
-  const shown = one.queued ? "queued" : stateOf(one);
+  const shown = shownState(one);
   // A run that has failed and now hangs or lacks a worker needs more than a retry.
   const gravest = one.problems?.at(-1) ?? (isFailing(one) && "failing");
   if (gravest) {
@@ -191,15 +214,22 @@ function stateBadge(one) {
 
 function reasonOf(one) {
   const name = refusedStep(one);
-  if (name !== undefined) return t("step-refused", { name });
-  return has(`reason.${one.reason}`) ? t(`reason.${one.reason}`) : one.reason;
+  if (name === undefined)
+    return has(`reason.${one.reason}`) ? t(`reason.${one.reason}`) : one.reason;
+  if (!hasRow(one)) return t("step-refused", { name });
+  // A cancel or the deadline of a wait is a refusal too, by the next step. Its result says which.
+  const place = name === GATE ? t("stopped-before-commit") : t("stopped-at", { name });
+  const cause = one.participants[name].result;
+  return typeof cause === "string" ? t("with-cause", { place, cause }) : place;
 }
 
 /** Describe on one line what a transaction waits for, or why it was aborted. */
-function progress(one) {
+function progress(one, read) {
   const line = (text, tone = "") => h("span", { class: `clipped ${tone}`, title: text }, text);
   if (one.queued) return line(t("queued-text"), "quiet");
-  const called = (name) => (one.undoing && !hookOf(name) ? t("undo-of", { name }) : name);
+  const pause = describePause(one, read);
+  if (pause) return line(pause, "quiet");
+  const called = (name) => functionOf(name, one.undoing);
   const parts = Object.entries(one.participants);
   const failing = parts.filter(([, part]) => lastError(one, part));
   const shown = failing.find(([name]) => name === one.step) ?? failing[0];
@@ -221,6 +251,7 @@ export const detail = new Detail("transactions", {
     facts({
       "state": stateBadge(one),
       "reason": reasonOf(one),
+      "progress": describePause(one, read),
       "kind": one.ask && t(`ask.${one.ask}`),
       "transaction-id": String(one.id),
       "age": age(one.age, read),
@@ -230,7 +261,8 @@ export const detail = new Detail("transactions", {
       "about": json(one.meta),
     }),
     one.shrunk && h("p", { class: "empty card" }, t("shrunk")),
-    one.order.length > 0 &&
+    !one.shrunk && // the reason names the refusing step, and no other is left
+      one.order.length > 0 &&
       section(one.ask === "in_order" ? "steps" : "participants", timeline(one, read)),
     one.guards && section("guards", guards(one)),
   ],
@@ -281,17 +313,35 @@ function guards(one) {
 function actions(one) {
   const parts = Object.values(one.participants);
   const canRetry = parts.some(({ callback, failure }) => callback?.active || failure);
-  const ofRun = `forget-run-text.${stateOf(one)}`;
-  const consequence = isRun(one) && has(ofRun) ? ofRun : `forget-text.${stateOf(one)}`;
-  const rollback = isRun(one) ? "rollback-run-text" : "rollback-text";
+  const canForget = has(`forget-text.${stateOf(one)}`);
   return [
-    canRetry && button(one, "retry", "write"),
-    one.state === "open" && button(one, "rollback", "write", rollback),
-    has(consequence) && button(one, "forget", "admin", consequence),
+    canRetry && button(one, "retry", "write", () => [t("retry-text")]),
+    one.state === "open" && button(one, "rollback", "write", rollbackTexts),
+    canForget && button(one, "forget", "admin", forgetTexts),
   ];
 }
 
-function button(one, what, verb, text = `${what}-text`) {
+const rollbackTexts = (one) => [
+  t(isRun(one) ? "rollback-run-text" : "rollback-text"),
+  hasRow(one) && t("rollback-row"),
+];
+
+function forgetTexts(one) {
+  const ofRun = `forget-run-text.${stateOf(one)}`;
+  const undone = undoneOnce(one);
+  const left = pendingOf(one).filter((name) => !undone.includes(name));
+  const isUndone = undone.length > 0 && left.every(hookOf);
+  const hooks = unfinishedHooks(one).filter((name) => !isBuiltIn(name));
+  return [
+    !isUndone && t(isRun(one) && has(ofRun) ? ofRun : `forget-text.${stateOf(one)}`),
+    undone.length > 0 && t("forget-second-undos", { steps: undone.join(", ") }),
+    hooks.length > 0 && t("forget-hooks", { hooks: hooks.join(", ") }),
+    left.length > 0 && hasRow(one) && t("forget-row"),
+  ];
+}
+
+/** Render an action. `texts` takes the transaction, and returns the sentences of the dialog. */
+function button(one, what, verb, texts) {
   const name = nameOf(one);
   const keyOrGid = one.key?.replace(/^dtm\//, "");
   const run = async () => {
@@ -299,10 +349,9 @@ function button(one, what, verb, text = `${what}-text`) {
     return t(`${what}-done`, { id: name });
   };
   const needsLock = what === "forget" && isUnfinished(one) && isRun(one);
-  const hooks = what === "forget" ? unfinishedHooks(one).join(", ") : "";
   return action(t(what), name, whyNot(verb, "transactions", keyOrGid), () => ({
     title: t(`${what}-title`, { id: name }),
-    text: hooks ? `${t(text)} ${t("forget-hooks", { hooks })}` : t(text),
+    text: texts(one).filter(Boolean).join(" "),
     verb: t(what),
     ...(needsLock ? guarded(one, run) : { run }),
   }));

@@ -7,7 +7,7 @@ import { href } from "../router.js";
 import { may, passed, state } from "../state.js";
 import { duration, t } from "../texts.js";
 import { brief } from "./pollers.js";
-import { hookOf } from "./runs.js";
+import { functionOf, isBuiltIn } from "./runs.js";
 
 /** Runs that a worker's row shows. The node sends the longest first. */
 const RUNS = 5;
@@ -85,15 +85,15 @@ function duties({ sagas, pollers, omitted, failing_relays }) {
   return all.length > 0 && items(all);
 }
 
-function functionOf({ step, undoing, interrupted }) {
-  if (interrupted) return t("step-or-undo", { name: step });
-  return undoing && !hookOf(step) ? t("undo-of", { name: step }) : step;
+function runningFunction({ step, undoing, interrupted }) {
+  if (interrupted && !isBuiltIn(step)) return t("step-or-undo", { name: step });
+  return functionOf(step, undoing);
 }
 
 function executing({ runs, run_count }, read) {
   const run = (one) => {
     const { id, key, running_for, overdue } = one;
-    const name = functionOf(one);
+    const name = runningFunction(one);
     return [
       link("transactions", id, key),
       " ",
