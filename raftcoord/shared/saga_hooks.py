@@ -16,6 +16,8 @@ from typing import Final
 ON_COMMIT: Final = "(on_commit) "
 ON_ABORT: Final = "(on_abort) "
 GATE: Final = "(commit)"
+RECORD: Final = f"{ON_COMMIT}(record)"
+"""The hook of a run that has a row and no other `on_commit`. Its turn records the commit there."""
 _MARKS: Final = {"commit": ON_COMMIT, "abort": ON_ABORT}
 
 

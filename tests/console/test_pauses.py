@@ -29,14 +29,14 @@ TEXTS = {
     },
     "zh-CN": {
         "waiting": "等待信号",
-        "wait": "等待信号 paid；1 天 2 小时后截止",  # noqa: RUF001
+        "wait": "等待信号 paid；1 天 2 小时后截止",
         "no worker": "目前不需要工作进程",
         "steps": ["已完成", "已完成", "等待信号"],
-        "deadline": "1 天 2 小时后截止，约为 ",  # noqa: RUF001
+        "deadline": "1 天 2 小时后截止，约为 ",
         "due": "等待工作进程",
         "settling": "等待再次撤销",
-        "second undo": "已撤销；1 天 2 小时后再撤销一次",  # noqa: RUF001
-        "undos": ["已撤销", "已撤销，等待再次撤销", "未开始"],  # noqa: RUF001
+        "second undo": "已撤销；1 天 2 小时后再撤销一次",
+        "undos": ["已撤销", "已撤销，等待再次撤销", "未开始"],
         "undo failing": "撤销出错",
     },
 }
