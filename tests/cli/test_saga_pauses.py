@@ -83,7 +83,7 @@ def test_only_a_rollback_changes_a_waiting_run(cli: Cli, run: RunWithRow) -> Non
     cli.run("tx", "resolve", "1", "retry")
     assert row(cli).endswith("deadline in 1d2h")
     assert "Its row accepts signals until" in said(cli, "rollback")
-    assert re.fullmatch(rf"1 {KEY} undoing paid \S+ \S+ abort \(rollback\)", row(cli))
+    assert re.fullmatch(rf"1 {KEY} undoing paid \S+ \S+ abort \(cancel or rollback\)", row(cli))
     assert "will mark it `lost`" in said(cli, "forget", "--yes")
 
 
@@ -93,7 +93,7 @@ def test_run_settles_once_only_its_second_undo_is_left(cli: Cli, run: RunWithRow
     run.fail("a", "abort")
     assert "repeats a within" in said(cli, "retry")
     run.send("acks", participant="a")
-    detail = r"abort \(rollback\); undone; a second undo follows in 1d2h"
+    detail = r"abort \(cancel or rollback\); undone; second undo in 1d2h"
     assert re.fullmatch(rf"1 {KEY} settling b \S+ \S+ {detail}", row(cli, "--state", "undoing"))
     assert {"b: undone, awaits its second undo", "worker none is needed now"} <= set(shown(cli))
     assert "is settling" in said(cli, "retry", code=StateError.exit_code)
@@ -121,12 +121,23 @@ def test_built_in_participant_is_explained_while_it_fails(cli: Cli, run: RunWith
     assert said(cli, "forget", "--yes").startswith("Unless the run's row")
 
 
-def test_cancel_at_the_gate_blames_no_step(cli: Cli, run: RunWithRow) -> None:
+def test_gate_is_hidden_after_a_cancel(cli: Cli, run: RunWithRow) -> None:
     run.reach_gate()
-    run.send("votes", participant=GATE, vote="abort", result="too late")
-    assert re.search(" undoing paid .*; stopped before the commit: too late$", row(cli))
+    run.send("rollback")
+    assert " undoing paid " in row(cli)
     assert GATE not in said(cli, "show")
     assert "by hand: a, b, paid. Unless" in said(cli, "forget", "--yes")
+
+
+def test_abort_vote_without_a_result_may_be_a_timeout(
+    cli: Cli, client: Client, run: RunWithRow
+) -> None:
+    run.begin_wait(LONG)
+    run.send("votes", participant="paid", vote="abort")
+    RunWithRow(client, "2").send("votes", participant="a", vote="abort", result="sold out")
+    details = [line.partition("; ")[2] for line in lines(cli.run("tx", "ls"))[1:]]
+    assert details == ["paid refused or timed out", "a refused"]
+    assert "row `raftcoord tx status` shows" in said(cli, "show")
 
 
 def test_relayed_run_is_queued(cli: Cli, client: Client) -> None:

@@ -17,23 +17,25 @@ LONG = 2.5 * 3_600 + DAY
 TEXTS = {
     "en-US": {
         "waiting": "waiting",
-        "wait": "waits for the signal paid; deadline in 1 d 2 h",
+        "wait": "1 d 2 h left for the signal paid",
         "no worker": "none is needed now",
         "steps": ["done", "done", "waits for its signal"],
         "deadline": "deadline in 1 d 2 h, at about ",
         "due": "waits for a worker",
+        "timed out": "paid refused or timed out",
         "settling": "settling",
-        "second undo": "undone; a second undo follows in 1 d 2 h",
+        "second undo": "undone; second undo in 1 d 2 h",
         "undos": ["undone", "undone, awaits its second undo", "not started"],
         "undo failing": "undo failing",
     },
     "zh-CN": {
         "waiting": "等待信号",
-        "wait": "等待信号 paid；1 天 2 小时后截止",
+        "wait": "还剩 1 天 2 小时等待信号 paid",
         "no worker": "目前不需要工作进程",
         "steps": ["已完成", "已完成", "等待信号"],
         "deadline": "1 天 2 小时后截止，约为 ",
         "due": "等待工作进程",
+        "timed out": "paid 已拒绝或等待超时",
         "settling": "等待再次撤销",
         "second undo": "已撤销；1 天 2 小时后再撤销一次",
         "undos": ["已撤销", "已撤销，等待再次撤销", "未开始"],
@@ -74,6 +76,8 @@ def test_waiting_run_is_healthy_until_its_deadline(
     check_layout(page)
     raftcoord_cluster.advance(LONG + 1)
     expect(page.locator(".timeline .badge").last).to_have_text(texts["due"])
+    run.send("votes", participant="paid", vote="abort")
+    expect(page.locator(".summary")).to_contain_text(texts["timed out"])
 
 
 @each_locale
@@ -120,7 +124,7 @@ def test_built_in_participant_is_explained_while_it_holds_up_the_run(
 ) -> None:
     cancelled = RunWithRow(raftcoord_client, "2")
     cancelled.reach_gate()
-    cancelled.send("votes", participant=GATE, vote="abort", result="too late")
+    cancelled.send("rollback")
     run.reach_gate()
     run.fail(GATE)
     page = visit(window(), raftcoord_cluster, f"transactions/{run.id}")
@@ -133,7 +137,7 @@ def test_built_in_participant_is_explained_while_it_holds_up_the_run(
     expect(dialog_of(page, "Forget")).not_to_contain_text("hooks")
     page.keyboard.press("Escape")
     page.goto(f"http://{raftcoord_cluster.address}/#/transactions/{cancelled.id}")
-    expect(page.locator(".summary")).to_contain_text("stopped before the commit: too late")
+    expect(page.locator(".summary")).to_contain_text("cancelled or rolled back")
     expect(names).to_have_text(["a", "b", "paid"])
 
 

@@ -79,7 +79,7 @@ _FORGETTING_SECOND_UNDOS = (
 )
 _FORGETTING_ROW = (
     "Unless the run's row in the application's database is already committed or aborted, the relay"
-    " will mark it `lost`, and `raftcoord tx backlog` will fail until you delete it."
+    " will mark it `lost`, and `raftcoord tx backlog` will list it until you delete it."
 )
 _SHRINKING = (
     "Its participants, results, attempts and meta will be deleted. Its id, key and outcome stay"
@@ -286,6 +286,7 @@ def show_transaction(client: Client, record: Record, as_json: bool) -> None:
         else short_duration(record.get("expires_in")),
         options=_json(record, "options"),
         meta=_json(record, "meta"),
+        row=has_row(record) and "`raftcoord tx status` shows its signals and the cause of an abort",
         details=record.get("shrunk") and "deleted to save memory; only the above is left",
         worker=saga_runs.describe_worker(client, record, is_unfinished=is_unfinished),
         problem=", ".join(problems),
@@ -576,6 +577,8 @@ def _shown_state(record: Record) -> str:
 
 def _outcome(record: Record) -> str | None:
     decision: str | None = record["decision"]
+    if record.get("reason") == "rollback" and has_row(record):  # only the row tells them apart
+        return "abort (cancel or rollback)"
     return f"{decision} ({record['reason']})" if decision and "reason" in record else decision
 
 

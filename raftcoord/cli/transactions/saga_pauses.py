@@ -44,7 +44,7 @@ def describe(record: Record) -> str | None:
     if not is_settling(record):
         return None
     seconds = min(_left(record, name) for name in undone_once(record))
-    return f"undone; a second undo follows in {short_duration(seconds)}"
+    return f"undone; second undo in {short_duration(seconds)}"
 
 
 def pause_end(record: Record, name: str) -> str | None:

@@ -13,7 +13,7 @@ from raftcoord.cli.transactions.saga_rows import has_row
 from raftcoord.client import Client, LockTimeout
 from raftcoord.errors import CallerError, Forbidden, LimitReached, Malformed, StateError
 from raftcoord.server.runs.names import FORGETTING, lock_names
-from raftcoord.shared.saga_hooks import GATE, is_hook
+from raftcoord.shared.saga_hooks import is_hook
 
 FORGET_WAIT = 5.0
 """Seconds that `tx forget` waits for a run's lock. A worker releases it after each failure."""
@@ -27,20 +27,16 @@ def is_run(record: Mapping[str, Any]) -> bool:
 
 
 def refusal(record: Mapping[str, Any]) -> str | None:
-    """Name the step whose refusal has aborted a run, such as `charge refused`.
-
-    In a run with a row, a cancel or the deadline of a wait is a refusal too, by the next step. Only
-    its result tells them apart, so the text has that, and blames no step.
-    """
+    """Name the step whose refusal has aborted a run, such as `charge refused`."""
     if record.get("reason") != "vote" or not (is_run(record) or record.get("shrunk")):
         return None
     parts = record["participants"]
     name = next((name for name, part in parts.items() if part["vote"] == "abort"), None)
-    if name is None or not has_row(record):
-        return name and f"{name} refused"
-    place = "stopped before the commit" if name == GATE else f"stopped at {name}"
-    cause = parts[name].get("result")
-    return f"{place}: {cause}" if isinstance(cause, str) else place
+    if name is None:
+        return None
+    # A wait that times out votes like a step that refuses without a result.
+    may_be_wait = has_row(record) and "result" not in parts[name]
+    return f"{name} refused or timed out" if may_be_wait else f"{name} refused"
 
 
 def describe_step(record: Mapping[str, Any], name: str) -> str:

@@ -17,7 +17,7 @@ export const isUnfinished = (one) => one.undoing || ["open", "committed"].includ
 export const hookOf = (name) => /^\(on_(commit|abort)\) /.exec(name)?.[1];
 
 /** The last step of a run that has a row in the application's database; as in `saga_hooks.py`. */
-export const GATE = "(commit)";
+const GATE = "(commit)";
 /** The participants that only update that row, with the keys of their explanations. */
 const BUILT_IN = new Map([
   [GATE, "built-in-gate"],

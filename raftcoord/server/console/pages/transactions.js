@@ -13,7 +13,6 @@ import { has, number, say, t } from "../texts.js";
 import { countStates, isUnknownSaga } from "./matches.js";
 import { retryAll } from "./retries.js";
 import {
-  GATE,
   currentStep,
   currentWait,
   describePause,
@@ -214,13 +213,13 @@ function stateBadge(one) {
 
 function reasonOf(one) {
   const name = refusedStep(one);
-  if (name === undefined)
-    return has(`reason.${one.reason}`) ? t(`reason.${one.reason}`) : one.reason;
-  if (!hasRow(one)) return t("step-refused", { name });
-  // A cancel or the deadline of a wait is a refusal too, by the next step. Its result says which.
-  const place = name === GATE ? t("stopped-before-commit") : t("stopped-at", { name });
-  const cause = one.participants[name].result;
-  return typeof cause === "string" ? t("with-cause", { place, cause }) : place;
+  if (name !== undefined) {
+    // A wait that times out votes like a step that refuses without a result.
+    const mayBeWait = hasRow(one) && !("result" in one.participants[name]);
+    return t(mayBeWait ? "step-refused-or-timed-out" : "step-refused", { name });
+  }
+  if (one.reason === "rollback" && hasRow(one)) return t("cancelled-or-rolled-back");
+  return has(`reason.${one.reason}`) ? t(`reason.${one.reason}`) : one.reason;
 }
 
 /** Describe on one line what a transaction waits for, or why it was aborted. */
