@@ -13,6 +13,7 @@ from raftcoord.shared.saga_hooks import GATE, RECORD
 from tests.cli.helpers import Cli, lines
 from tests.client.harness import InspectedCluster
 from tests.server.operations.saga_runs import DAY, Run, RunWithRow
+from tests.server.operations.sick_runs import FakeWorker
 
 KEY = "steps/order/1"
 LONG = 2.5 * 3_600 + DAY
@@ -119,6 +120,15 @@ def test_built_in_participant_is_explained_while_it_fails(cli: Cli, run: RunWith
     assert "built in, records the commit in the run's row; " in row(cli)
     assert f"{gate}: done" not in shown(cli)
     assert said(cli, "forget", "--yes").startswith("Unless the run's row")
+
+
+def test_workers_explain_the_gate_and_name_no_undo_of_it(
+    cli: Cli, client: Client, run: RunWithRow
+) -> None:
+    run.reach_gate()
+    FakeWorker(client, "host", None).take(f"steps/order/{run.id}")
+    run.send("rollback")
+    assert f"{KEY} (commit) [built in" in lines(cli.run("workers"))[-1]
 
 
 def test_gate_is_hidden_after_a_cancel(cli: Cli, run: RunWithRow) -> None:
