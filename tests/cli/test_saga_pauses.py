@@ -13,7 +13,6 @@ from raftcoord.shared.saga_hooks import GATE, RECORD
 from tests.cli.helpers import Cli, lines
 from tests.client.harness import InspectedCluster
 from tests.server.operations.saga_runs import DAY, Run, RunWithRow
-from tests.server.operations.sick_runs import FakeWorker
 
 KEY = "steps/order/1"
 LONG = 2.5 * 3_600 + DAY
@@ -126,7 +125,9 @@ def test_workers_explain_the_gate_and_name_no_undo_of_it(
     cli: Cli, client: Client, run: RunWithRow
 ) -> None:
     run.reach_gate()
-    FakeWorker(client, "host", None).take(f"steps/order/{run.id}")
+    session = request(client, "POST", "/v1/sessions", {"ttl": 600}).value["id"]
+    claim = {"prefix": "steps/order/", "owner": "w", "session": session, "steps": [GATE]}
+    request(client, "POST", "/v1/runs:claim", claim | {"id": run.id})
     run.send("rollback")
     assert f"{KEY} (commit) [built in" in lines(cli.run("workers"))[-1]
 
