@@ -108,7 +108,7 @@ def test_a_hook_that_refuses_is_failing_until_it_returns(cli, client, decision):
     saga.work(client, once=True)
     assert row(cli).endswith("failing")
     saga.work(client, once=True)
-    assert not row(cli).endswith("refused")
+    assert f"{HOOKS[decision]} refused" not in row(cli)
     shown = cli.run("tx", "show", KEY)
     assert (f"{HOOKS[decision]}: hook, done" in shown, "no address" in shown) == (True, True)
 
