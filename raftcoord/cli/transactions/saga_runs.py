@@ -8,6 +8,8 @@ from urllib.parse import quote
 
 from raftcoord.cli.shared.common import get, warn
 from raftcoord.cli.shared.durations import short_duration
+from raftcoord.cli.transactions import saga_pauses
+from raftcoord.cli.transactions.saga_rows import has_row
 from raftcoord.client import Client, LockTimeout
 from raftcoord.errors import CallerError, Forbidden, LimitReached, Malformed, StateError
 from raftcoord.server.runs.names import FORGETTING, lock_names
@@ -26,10 +28,15 @@ def is_run(record: Mapping[str, Any]) -> bool:
 
 def refusal(record: Mapping[str, Any]) -> str | None:
     """Name the step whose refusal has aborted a run, such as `charge refused`."""
-    if record.get("reason") != "vote" or not is_run(record):
+    if record.get("reason") != "vote" or not (is_run(record) or record.get("shrunk")):
         return None
-    parts = record["participants"].items()
-    return next((f"{name} refused" for name, part in parts if part["vote"] == "abort"), None)
+    parts = record["participants"]
+    name = next((name for name, part in parts.items() if part["vote"] == "abort"), None)
+    if name is None:
+        return None
+    # A wait that times out votes like a step that refuses without a result.
+    may_be_wait = has_row(record) and "result" not in parts[name]
+    return f"{name} refused or timed out" if may_be_wait else f"{name} refused"
 
 
 def describe_step(record: Mapping[str, Any], name: str) -> str:
@@ -41,6 +48,10 @@ def describe_step(record: Mapping[str, Any], name: str) -> str:
         if one["vote"] != "commit" and not is_hook(each)
     )
     is_reached = bool(part["vote"]) or name == next(missing, None)
+    if name in saga_pauses.undone_once(record):
+        return "undone, awaits its second undo"
+    if name == saga_pauses.current_wait(record):
+        return "waits for its signal"
     if part["vote"] == "abort":
         return "refused" if part["acked"] else "refused, not undone"
     if record["decision"] == "abort":
@@ -56,14 +67,18 @@ def describe_step(record: Mapping[str, Any], name: str) -> str:
     return "not done" if is_reached else "not started"
 
 
-def describe_worker(client: Client, names: list[str], *, is_unfinished: bool) -> str | None:
+def describe_worker(
+    client: Client, record: Mapping[str, Any], *, is_unfinished: bool
+) -> str | None:
     """Say which process has a run. A finished one can have a process after a forced `forget`."""
-    if not names:
+    if not (names := lock_names(record)):
         return None
     try:
         holder = _holder(client, names)
     except Forbidden:
         return f"unknown: {_may_not_read(names)}" if is_unfinished else None
+    if holder is None and saga_pauses.is_paused(record):
+        return "none is needed now"
     return holder or ("no worker has this run" if is_unfinished else None)
 
 
