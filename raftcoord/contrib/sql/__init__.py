@@ -20,7 +20,8 @@ This package has the course of each function, and no SQL of any one database. Th
 
 - `transactions`, `database`, `participants`, `steps`, `outbox`, `backlog`, `fences`, `recovery`,
   `tables`: the public functions.
-- `runs`: the rows of such runs, with their public functions.
+- `run_calls`: the public functions `signal`, `cancel` and `status`.
+- `runs`: the row of each run of a `Saga` with `db=`.
 - `sources`: the engines, pools and functions from which a `Database` takes its connections.
 - `connecting`: the relay's connection beside such a source, and the pools that the library opens.
 - `rounds`: the transaction around a `Poller`'s function, or a lock's block.
@@ -49,8 +50,7 @@ from raftcoord.contrib.sql.outbox import async_saga, async_send, saga, send
 from raftcoord.contrib.sql.participants import Participant, participant
 from raftcoord.contrib.sql.recovery import Part, recover
 from raftcoord.contrib.sql.responses import StepResponse
-from raftcoord.contrib.sql.runs.calls import (
-    Status,
+from raftcoord.contrib.sql.run_calls import (
     async_cancel,
     async_signal,
     async_status,
@@ -58,6 +58,7 @@ from raftcoord.contrib.sql.runs.calls import (
     signal,
     status,
 )
+from raftcoord.contrib.sql.runs.status import Status
 from raftcoord.contrib.sql.steps import Step, async_step, step
 from raftcoord.contrib.sql.tables import async_setup, setup, setup_statements
 from raftcoord.contrib.sql.transactions import async_transaction, branch, transaction

@@ -2,7 +2,7 @@
 
 - `rules`: what each event does to a row, without SQL.
 - `table`: the row's columns, and their SQL.
-- `calls`: `signal`, `cancel` and `status`, on the application's connection.
+- `status`: what the application sees of a row.
 - `workers`: a worker's operations, each in a transaction of its own.
 - `audit`: the relay marks lost rows, and deletes old ones.
 - `inspection`: what `tx status` and `tx backlog` show.

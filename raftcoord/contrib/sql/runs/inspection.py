@@ -7,8 +7,8 @@ from typing import Any, Final, NamedTuple
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import complete, entered
 from raftcoord.contrib.sql.runs import table
-from raftcoord.contrib.sql.runs.calls import status_of
 from raftcoord.contrib.sql.runs.rules import Row
+from raftcoord.contrib.sql.runs.status import status_of
 
 SHOWN: Final = 100
 """Most lost runs that are described."""

@@ -85,7 +85,7 @@ def check_repeat(row: Row, digest: str) -> None:
 
 
 def signal(row: Row, name: str, value: Any) -> Row:
-    """Accept a signal, or raise; see `calls.signal`."""
+    """Accept a signal, or raise; see `sql.signal`."""
     _require_not_lost(row)
     if canonical(row.signals.get(name)) == canonical([value]):
         return row
@@ -105,7 +105,7 @@ def signal(row: Row, name: str, value: Any) -> Row:
 
 
 def cancel(row: Row, reason: str) -> Row:
-    """Accept a cancel, or raise; see `calls.cancel`."""
+    """Accept a cancel, or raise; see `sql.cancel`."""
     _require_not_lost(row)
     if row.state in _CLOSED:
         text = f"it is too late to cancel {row.key}: all its steps have succeeded"

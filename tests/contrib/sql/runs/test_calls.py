@@ -13,7 +13,8 @@ from sqlalchemy.orm import Session, sessionmaker
 
 from raftcoord.client import Malformed, Misused, Saga
 from raftcoord.contrib import sql
-from raftcoord.contrib.sql.runs import calls, table
+from raftcoord.contrib.sql import run_calls
+from raftcoord.contrib.sql.runs import table
 from raftcoord.errors import TransactionExists, UnknownTransaction, VoteConflict
 from raftcoord.shared.coroutines import complete
 from tests.contrib.sql.databases import KINDS, execute, is_async, on, through
@@ -105,8 +106,8 @@ def test_a_worker_and_a_waiting_status_on_each_connection(database, variant, par
         await rows.enter(RUN._replace(results={"reserve": 0.1}), "charge", place=0)
         assert party.status()[:2] == ("running", "charge")
         with (
-            patch.object(calls, "time", wraps=calls.time, sleep=pause),
-            patch.object(calls, "asyncio", sleep=async_pause),
+            patch.object(run_calls, "time", wraps=run_calls.time, sleep=pause),
+            patch.object(run_calls, "asyncio", sleep=async_pause),
         ):
             found = await db.call("status", SAGA, "42", wait=600)
         assert (found.state, found.results) == ("undoing", {"reserve": 0.1, "paid": "payment 1"})

@@ -7,7 +7,7 @@ import math
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raftcoord.client import Misused
 from raftcoord.client.json_values import check_value
@@ -23,39 +23,13 @@ from raftcoord.contrib.sql.orms.state import is_in_atomic
 from raftcoord.contrib.sql.outbox import as_stored, new_key, to_json_value
 from raftcoord.contrib.sql.runs import rules, table
 from raftcoord.contrib.sql.runs.rules import Row
+from raftcoord.contrib.sql.runs.status import Status, status_of
 from raftcoord.errors import Malformed
 from raftcoord.shared import arguments
 
 FIRST_PAUSE: Final = 0.02
 MAX_PAUSE: Final = 0.25
 """Seconds between two reads of `status`. The pause grows by half each time."""
-
-
-class Status(NamedTuple):
-    """What the database knows of a run. Times are seconds since 1970, by the database's clock.
-
-    Attributes:
-        state: `queued` until a worker takes the run, then `running` or `waiting`. It ends as
-            `committed`, which precedes its hooks, or goes through `undoing` to `aborted`. Nothing
-            will continue a run that is `lost`.
-        step: the last step or wait that the run has entered, or None.
-        reason: after an abort, the value of `StepRefused`, the reason of `cancel`, or else the
-            cluster's reason. A wait that has timed out gives `"timeout"`.
-        error: the last exception of `step`, or None.
-        results: the results of the steps so far, and the value of each accepted signal, by name.
-        began: when `saga` added the run.
-        deadline: while the run is `waiting`, when that wait times out; otherwise None.
-        ended: when the run became `committed` or `aborted`, or None.
-    """
-
-    state: Literal["queued", "running", "waiting", "committed", "undoing", "aborted", "lost"]
-    step: str | None
-    reason: Any
-    error: str | None
-    results: dict[str, Any]
-    began: float
-    deadline: float | None
-    ended: float | None
 
 
 class _Event(NamedTuple):
@@ -247,19 +221,3 @@ async def _read_alone(db: Driver, key: str) -> Row | None:
     finally:
         for wrapper in wrappers_of([db]):
             begin_hooks.mark_due(wrapper)
-
-
-def status_of(row: Row) -> Status:
-    """Return what the application sees of a row."""
-    # The cluster can still abort a run that is `committing`, at its timeout or for an operator.
-    state = "running" if row.state == "committing" else row.state
-    return Status(
-        state=state if row.lost is None else "lost",
-        step=row.step,
-        reason=row.reason,
-        error=row.error,
-        results=row.results | row.accepted,
-        began=row.began,
-        deadline=row.deadline if row.state == "waiting" else None,
-        ended=row.ended,
-    )
