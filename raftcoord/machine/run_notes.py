@@ -86,7 +86,7 @@ class RunNotes(NamedTuple):
     Attributes:
         complete_since: cluster time from which the notes cover every entry.
         times: by the run's id. A run that has not changed since `complete_since` can be missing.
-        served: by a saga's prefix, when one of its workers last took a run that had waited.
+        served: by `server.runs.notes.pool`, when its workers last took a run that had waited.
         entered: by a transaction's id, when it was decided, or else ended a wait, or else began.
             One with none of these since `complete_since` is missing, and a finished one may stay.
     """

@@ -106,6 +106,8 @@ def test_second_undo_that_fails_is_failing(cli: Cli, run: RunWithRow) -> None:
     run.undo_once(LONG)
     run.fail("b", "abort")
     assert re.search(" undoing b .* undo b is broken failing$", row(cli))
+    run.fail("a", "abort")
+    assert "repeats a within" in said(cli, "retry")  # the pause of b holds
 
 
 def test_built_in_participant_is_explained_while_it_fails(cli: Cli, run: RunWithRow) -> None:

@@ -381,7 +381,7 @@ def retry(
 def _retry_one(client: Client, record: Record, as_json: bool) -> None:
     parts = record["participants"].items()
     called = ", ".join(name for name, part in parts if _has_turn(part.get("callback", {})))
-    failed = ", ".join(name for name, part in parts if "failure" in part)
+    failed = ", ".join(name for name, part in parts if "failure" in part and not part.get("pause"))
     if not called and not failed:
         pause = saga_pauses.describe(record)
         raise _nothing_to_do(record, "has no request to retry" + (f": {pause}" if pause else ""))

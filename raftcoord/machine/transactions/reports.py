@@ -114,7 +114,7 @@ class Reports(Resource):
             record = transactions.collected(number)
         self._callbacks.failures.drop(number, [name])
         self._callbacks.pauses.put(number, name, record.decision, self._store.time + command.pause)
-        transactions.stored.windows.leave(number, record)
+        transactions.stored.windows.set_waiting(number, record, is_waiting=record.decision is None)
         transactions.emit_progress(number, record)
         return record.answer(number)
 

@@ -5,7 +5,8 @@ A queued begin is therefore rejected while its saga's runs weigh more than half 
 for transactions. The begin itself checks that, so the limit is exact for any number of relays.
 
 A saga without such runs may always begin one, so a window delays rows but starves none. A run
-leaves the window at its first pause, or else runs that wait for days would hold back all others.
+weighs nothing during a wait, or else runs that wait for days would hold back all others. It weighs
+again afterwards, even in a full window, because its later steps and its undos can fail too.
 """
 
 from collections.abc import Iterator
@@ -26,11 +27,11 @@ RUN_WEIGHT: Final = 4_096
 
 
 class Windows:
-    """The weights of the unfinished runs that began queued, and have not paused.
+    """The weights of the unfinished runs that began queued.
 
     Attributes:
-        table: id of a run → its weight in bytes.
-        weights: `saga_prefix` → the total weight of its runs.
+        table: id of a run → its weight in bytes; negated during a wait.
+        weights: `saga_prefix` → the total weight of its runs that do not wait.
     """
 
     def __init__(self, store: Store, owners: Owners) -> None:
@@ -60,6 +61,14 @@ class Windows:
         """Stop counting a transaction, if it is in a window."""
         if weight := self.table.rows.get(number):
             self._store.delete(self.table, number)
+            if weight > 0:
+                self._store.add(self.weights, saga_prefix(record.key), -weight)
+
+    def set_waiting(self, number: int, record: Transaction, *, is_waiting: bool) -> None:
+        """Stop counting a run for its wait, or count it again, if it is in a window."""
+        weight = self.table.rows.get(number)
+        if weight and is_waiting != (weight < 0):
+            self._store.put(self.table, number, -weight)
             self._store.add(self.weights, saga_prefix(record.key), -weight)
 
     def rebuild(self, records: Table[int, Transaction]) -> Iterator[None]:
@@ -67,6 +76,8 @@ class Windows:
         self.weights = {}
         for numbers, weights in self.table.scan():
             for number, weight in zip(numbers, weights, strict=True):
+                if weight < 0:
+                    continue
                 saga = saga_prefix(records[number].key)
                 self.weights[saga] = self.weights.get(saga, 0) + weight
             yield

@@ -7,8 +7,8 @@ these notes, so all nodes know the same ages; see `machine.run_notes`.
 A backup has no notes, and neither has a snapshot below feature level 10. The transactions in such a
 snapshot count from its time. Those ages are lower bounds; see `TransactionAges.may_exceed`.
 
-A pause is no delay. A run has no age while it waits, and counts from the end of that wait. One
-that lacks only second undos counts from when the first of them is due.
+A pause is no delay. A run has no age while it waits, and counts from the end of that wait or of
+its pause. One that lacks only second undos counts from when the first of them is due.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,6 +18,7 @@ from typing import Final
 from raftcoord.machine.machine import PRIORITY_GRACE, Machine
 from raftcoord.machine.run_notes import RunNotes
 from raftcoord.machine.transactions.table import LISTED, Selection, selection_of
+from raftcoord.server.runs.watchlist import Watchlist
 
 SCANNED: Final = 100
 """Transactions examined per state, oldest first; a stuck one is among them."""
@@ -29,7 +30,8 @@ class _OpenTransactions:
     """The oldest open transactions that do not wait.
 
     Any number of waiting runs can precede them, so a search continues where the last one ended. Of
-    the ids that it has passed, only those in `_found` and `_resumed` can be open and not wait.
+    the ids that it has passed, only those in `_found` and `_resumed` can be open and not wait. The
+    waiting ones are in `_waits`, by the ends of their pauses.
     """
 
     def __init__(self, machine: Machine) -> None:
@@ -37,15 +39,23 @@ class _OpenTransactions:
         self._passed = 0
         self._found: list[int] = []
         self._resumed: dict[int, None] = {}
+        self._waits = Watchlist()
+
+    def note_wait(self, number: int) -> None:
+        """Note the end of a run's pause, if it is in a wait."""
+        pauses = self._machine.transactions.callbacks.pauses
+        if number <= self._passed and (ends := pauses.of(number, None)):
+            self._waits.postpone(number, min(ends.values()))
 
     def resumed(self, number: int) -> None:
         """Note that the wait of a run has ended."""
         if number <= self._passed:
+            self._waits.remove(number)
             self._resumed.pop(number, None)  # to keep them in the order of their ages
             self._resumed[number] = None
 
-    def oldest(self) -> Iterator[int]:
-        """Yield up to `SCANNED` by their begin, and as many by the end of their wait."""
+    def oldest(self, now: int) -> Iterator[int]:
+        """Yield up to `SCANNED` each by their begin, the end of their wait and that of a pause."""
         transactions = self._machine.transactions
         is_open = transactions.stored.lists["open"].rows
         waiting = transactions.callbacks.pauses.table.rows
@@ -57,9 +67,13 @@ class _OpenTransactions:
             if len(self._found) == SCANNED:
                 break
             self._passed = number
-            if number not in waiting:
+            if number in waiting:
+                self.note_wait(number)
+            else:
                 self._found.append(number)
-        return chain(self._found, islice(self._resumed, SCANNED))
+        self._waits.resume(now, SCANNED - len(self._waits.pending))
+        overdue = [one for one in self._waits.pending if one in is_open]
+        return chain(self._found, islice(self._resumed, SCANNED), overdue)
 
 
 class TransactionAges:
@@ -93,10 +107,13 @@ class TransactionAges:
         if len(self.entered) > self._limit:
             self._forget()
 
-    def resumed(self, key: str) -> None:
-        """Record that the last entry has ended the wait of a run."""
-        self.record(key)
-        self._open.resumed(int(key))
+    def progressed(self, key: str, *, has_resumed: bool) -> None:
+        """Record that the last entry has ended the wait of a run, or else may have paused it."""
+        if has_resumed:
+            self.record(key)
+            self._open.resumed(int(key))
+        if self._machine.transactions.callbacks.pauses.table.rows:
+            self._open.note_wait(int(key))
 
     def snapshot_installed(self, notes: RunNotes | None) -> None:
         """Continue the snapshot's notes. Without any, let its transactions count from now."""
@@ -130,9 +147,11 @@ class TransactionAges:
         return False
 
     def _scanned(self, state: Selection) -> Iterator[int]:
+        now = self._machine.clock + self._clock_lag()
         if state == "open":
-            return self._open.oldest()
-        return islice(self._machine.transactions.listed(state), SCANNED)
+            return self._open.oldest(now)
+        listed = self._machine.transactions.listed(state)
+        return islice((number for number in listed if self._paused_until(number) <= now), SCANNED)
 
     def _age(self, number: int, state: Selection, assumed: int) -> float:
         """Return the seconds that a transaction has been in its state.
@@ -143,7 +162,8 @@ class TransactionAges:
         progress = self._machine.transactions.progress
         tracked = progress.table.get(number)
         if tracked is not None and state == "open":
-            since = max(tracked.begun, self.entered.get(number, 0))
+            ends = self._machine.transactions.callbacks.pauses.of(number, None)
+            since = max(tracked.begun, self.entered.get(number, 0), min(ends.values(), default=0))
         else:
             # A delay that the caller has asked for does not count.
             since = max(self.entered.get(number, assumed), progress.delayed_until(number) or 0)

@@ -18,6 +18,7 @@ from raftcoord.commands import (
     RefreshLock,
     Released,
     ReleaseLock,
+    transaction_need,
 )
 from raftcoord.errors import Malformed
 from raftcoord.machine.locks.grants import HolderView
@@ -37,7 +38,7 @@ from raftcoord.server.handling.encoded import Encoded
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
-from raftcoord.server.runs.names import FORGETTING
+from raftcoord.server.runs.names import FORGETTING, is_saga_prefix
 from raftcoord.server.schemas import locks as schemas
 from raftcoord.shared import results
 from raftcoord.shared.incremental import Incremental, finish
@@ -147,7 +148,7 @@ def acquire(context: AppContext, request: Request, body: _Acquire) -> AcquireLoc
     """Acquire a lock or semaphore permits, optionally waiting in the queue."""
     require_lease(body.session, body.ttl)
     if MARKER in request.names[0] and body.meta != FORGETTING:
-        _reject_gated_run(context, request.names[0])
+        _reject_gated_run(context, request.caller.identity, request.names[0])
     return AcquireLock(
         name=request.names[0],
         owner=body.owner,
@@ -165,9 +166,15 @@ def acquire(context: AppContext, request: Request, body: _Acquire) -> AcquireLoc
     )
 
 
-def _reject_gated_run(context: AppContext, lock: str) -> None:
-    """Keep a run with a gate from a worker of 0.8.0, which acquires a run if it may not claim."""
-    if context.machine.runs.is_gated(lock):
+def _reject_gated_run(context: AppContext, identity: str, lock: str) -> None:
+    """Keep a run with a gate from a worker of 0.8.0, which acquires a run if it may not claim.
+
+    The error reveals the start of the run's key, so only a caller that may read the run gets it.
+    No other caller can execute the run.
+    """
+    prefix, access = lock.rstrip("0123456789"), context.machine.access
+    number = context.machine.runs.gated_run(prefix, lock) if is_saga_prefix(prefix) else 0
+    if number and (not access.begun or access.allows(identity, transaction_need("read", number))):
         text = (
             f"{lock} belongs to a run of a Saga with db=, so it needs a claim: upgrade the worker"
         )

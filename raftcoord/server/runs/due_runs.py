@@ -197,10 +197,13 @@ class DueRuns:
         for prefix in prefixes:
             if prefix in self._queues:
                 for queue in self._queues[prefix].values():
-                    queue.busy.end(number, self.now(), self._has_committed)
+                    queue.busy.end(number, self.now(), self._has_succeeded)
 
-    def _has_committed(self, number: int) -> bool:
+    def _has_succeeded(self, number: int) -> bool:
+        """Return whether a run has committed, or has reached a wait that does not fail."""
         record = self._machine.transactions.stored.get(number)
+        if record is not None and record.decision is None:
+            return bool(self._runs.pauses(number)) and not self._runs.failures(number, record)
         return record is not None and record.decision == "commit"
 
     def _schedule(
@@ -215,8 +218,9 @@ class DueRuns:
         now = self.now()
         delays = self._runs.handover_delays(number, record)
         failures = self._runs.failures(number, record)
-        lane = lane_of(record, is_failing=failures > 0 or self._runs.is_fruitless(number))
         pauses = self._runs.pauses(number)
+        is_failing = failures > 0 or self._runs.is_fruitless(number)
+        lane = lane_of(record, is_failing=is_failing, has_paused=pauses > 0)
         has_gate = record.has_gate()
         for queue in queues:
             if has_gate and not queue.knows_gate:
@@ -256,7 +260,7 @@ class DueRuns:
         if not is_full(self._machine.budget):
             return False
         record = self._machine.runs.unfinished(number)
-        return record is not None and is_at_first_step(record)
+        return record is not None and is_at_first_step(record) and not self._runs.pauses(number)
 
     def settle(self, queue: RunQueue, choice: Choice, claimed: int = 0) -> None:
         """Note the outcome of a choice. Return an unclaimed run to its place, if it is still free.

@@ -8,6 +8,7 @@ time out. Each run is therefore in a lane, and three rules choose between the la
 2. A queued run has no timeout yet, so it waits for the healthy runs that have one. While retries
    of steps succeed, it waits for those too, or the runs from an outage would time out after it.
 3. A full cluster holds back the runs that have completed no step, and so have no result to lose.
+   A wait counts as a step from its pause on, because it must be able to time out.
 
 Each queue divides only the workers that claim from it. If that holds at every node and for every
 version of the workers, it holds for their sum. A count of all locks would instead include the
@@ -42,7 +43,7 @@ class Lane(IntEnum):
     """The kind of a run that waits. First steps have their own lanes, so as to be held back."""
 
     BEGUN = 0
-    """It is healthy, and has completed a step or is decided."""
+    """It is healthy, and has completed a step, has begun a wait or is decided."""
     STARTED = 1
     """It is healthy, and at its first step with a running timeout."""
     QUEUED = 2
@@ -85,9 +86,9 @@ def is_at_first_step(record: Transaction) -> bool:
     return True
 
 
-def lane_of(record: Transaction, *, is_failing: bool) -> Lane:
+def lane_of(record: Transaction, *, is_failing: bool, has_paused: bool) -> Lane:
     """Return the lane of an unfinished run."""
-    if is_at_first_step(record):
+    if is_at_first_step(record) and not has_paused:
         if is_failing:
             return FAILING_FIRST_STEP
         return QUEUED if record.is_queued else STARTED
@@ -177,11 +178,11 @@ class BusyWorkers:
             self._failing.preferred[number] = now
             self._passes = max(self._passes - 1, 0)
 
-    def end(self, number: int, now: float, has_committed: Callable[[int], bool]) -> None:
+    def end(self, number: int, now: float, has_succeeded: Callable[[int], bool]) -> None:
         """Stop counting a run that is finished or unlocked."""
         if number in self._all.limited:
             if number in self._failing.preferred:
-                self._passes = PASSES if has_committed(number) else 0
+                self._passes = PASSES if has_succeeded(number) else 0
             self._failing.end(number, now)
         self._all.end(number, now)
 

@@ -10,6 +10,7 @@ snapshot count from its time. Those ages are lower bounds; see `SagaRuns.unobser
 A saga whose runs advance may still have no worker, because `Saga.run` executes its own run. But
 `run` takes the lock at once. Only a worker takes a run that has been waiting. Queued runs also
 wait behind newer ones, so for them any take of a run that was begun for workers shows a worker.
+Not every worker may take a run with a gate, so those runs also have notes of their own; see `pool`.
 
 The schedule uses the same notes to keep a run from workers; see `Schedule.handover_delays`.
 """
@@ -35,7 +36,7 @@ from raftcoord.server.runs.schedule import (
     rest_after_release,
 )
 from raftcoord.server.runs.watchlist import Watchlist
-from raftcoord.shared.saga_hooks import is_hook
+from raftcoord.shared.saga_hooks import GATE, is_hook
 
 WAITED: Final = 10_000
 """Milliseconds after which a due run is left to workers. `Saga.run` polls at least every 5 s."""
@@ -189,9 +190,14 @@ class SagaRuns:
             return
         times.attempt_timeout = attempt_timeout_of(grant) if grant.meta else 0.0
         if now - times.due >= WAITED:
-            _note_latest(self._served, prefix, now)
+            served = self._served
         elif times.holders == 1 and not times.grace:
-            _note_latest(self._served_new, prefix, now)
+            served = self._served_new
+        else:
+            return
+        _note_latest(served, prefix, now)
+        if (own := pool(prefix, record)) != prefix:
+            _note_latest(served, own, now)
 
     def _released(
         self, number: int, record: Transaction, times: RunTimes, end: LockReleased
@@ -270,7 +276,7 @@ class SagaRuns:
         return None if times is None else times.holders
 
     def served(self, prefix: str) -> int | None:
-        """Return when a worker of a saga last took a run that had waited, or None."""
+        """Return when a worker of a `pool` last took a run that had waited, or None."""
         return self._served.get(prefix)
 
     def served_new(self, prefix: str) -> int | None:
@@ -393,6 +399,11 @@ class SagaRuns:
             return 0
         _, end = self.schedule.backoff(number, record, name)
         return min(end, self._times_of(number).retried) if failure.retry_requests else end
+
+
+def pool(prefix: str, record: Transaction) -> str:
+    """Name the workers that may take a run: all its saga's, or those with its gate."""
+    return prefix + GATE if record.has_gate() else prefix
 
 
 def attempt_timeout_of(grant: Grant) -> float:

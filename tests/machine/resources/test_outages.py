@@ -183,6 +183,33 @@ def test_paused_runs_leave_their_window_and_survive_a_snapshot():
     assert len(shop.fill(shop.queue)[0]) > len(begun) / 2
 
 
+@pytest.mark.parametrize("end", ["vote", "rollback", "timeout"])
+def test_run_weighs_again_after_its_wait_and_during_a_second_undo(end):
+    def weight():
+        check_indexes(shop.machine)
+        shop.machine = copy_of(shop.machine)
+        return shop.machine.transactions.stored.windows.weights.get(PREFIX, 0)
+
+    shop = Shop()
+    number = shop.take(shop.queue(steps=("a", "b", "c")).id).id
+    whole = weight()
+    shop.pause(number)
+    shop.pause(number)
+    shop.send_own(c.VoteTransaction(number, {"b": "commit"}))
+    assert weight() == 0
+    check_indexes(successor_of(shop.machine))
+    if end == "vote":
+        shop.send_own(c.VoteTransaction(number, {"a": "commit"}))
+        assert weight() == whole
+    if end == "timeout":
+        shop.advance(TIMEOUT)
+    else:
+        shop.send_own(c.RollbackTransaction(number))
+    assert weight() == whole
+    shop.pause(number, decision="abort")
+    assert weight() == whole > 0
+
+
 def test_full_cluster_accepts_a_pause():
     shop = Shop()
     number = shop.overdraw()[0]

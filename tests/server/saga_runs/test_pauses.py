@@ -9,7 +9,8 @@ from raftcoord.server.gateway.transaction_ages import SCANNED
 from raftcoord.server.runs.lanes import BEGUN
 from raftcoord.server.runs.names import FORGETTING
 from raftcoord.shared.saga_hooks import GATE, ON_ABORT
-from tests.server.harness import raise_level
+from tests.server.handling.access_helpers import identity, locked_down
+from tests.server.harness import in_loop, raise_level
 from tests.server.saga_runs.helpers import DAY, PREFIX, Cluster, in_cluster, number_of
 
 HOOK = f"{ON_ABORT}mail"
@@ -122,6 +123,33 @@ async def test_late_failure_of_a_wait_is_retried_after_its_backoff(cluster: Clus
     assert 0.7 < await cluster.seconds_until(claim) < 1.05
 
 
+@in_cluster()
+async def test_full_cluster_hands_out_a_first_step_that_is_a_wait(cluster: Cluster) -> None:
+    while cluster.machine.budget.used < 1_200_000:
+        await cluster.begin("wb", timeout=DAY, meta={"x": "y" * 30_000})
+    await report(cluster, 2, "w", pause=HOUR)
+    await cluster.post("/v1/budget", {"memory": round(cluster.machine.budget.used / 1.06)})
+    cluster.node.advance(1000 * HOUR)
+    assert number_of(await cluster.claim(wait=1)) == 2
+    assert [cluster.due_runs.is_held_back(number) for number in (1, 2)] == [True, False]
+
+
+@in_cluster()
+async def test_retry_that_reaches_a_wait_lets_others_overtake(cluster: Cluster) -> None:
+    for _ in range(4):
+        await cluster.report_failure(await cluster.begin("aw", timeout=DAY))
+    for _ in range(4):
+        await cluster.begin("aw", queued=True)
+    cluster.node.advance(60_000)
+    order = []
+    for _ in range(5):
+        order.append(number_of(run := await cluster.claim(wait=1)))
+        await cluster.step(run, "a")
+        await report(cluster, order[-1], "w", pause=HOUR)
+        await cluster.release(run)
+    assert {1, 2, 3, 4} < set(order)
+
+
 # Second undos.
 
 
@@ -173,8 +201,9 @@ async def test_choice_from_before_a_pause_is_not_due(cluster: Cluster) -> None:
 @in_cluster()
 async def test_wait_is_a_problem_only_once_no_worker_takes_it(cluster: Cluster) -> None:
     await begin_wait(cluster, DAY)
-    assert await problems(cluster, after=DAY + 299) == {}
+    assert await problems(cluster, after=DAY - 1) == {}
     assert cluster.gateways[0].ages.longest("open") == 0
+    assert await problems(cluster, after=300) == {}
     assert await problems(cluster, after=2) == {"run-unattended": "1"}
 
 
@@ -212,7 +241,61 @@ async def test_second_undo_counts_as_undoing_only_once_it_is_due(cluster: Cluste
     ]
 
 
+@pytest.mark.parametrize("is_seen_before", [False, True])
+@in_cluster()
+async def test_age_counts_from_the_end_of_a_pause(cluster: Cluster, is_seen_before: bool) -> None:
+    await cluster.begin("wb", timeout=DAY)
+    if is_seen_before:
+        assert await problems(cluster, after=1) == {}
+    await report(cluster, 1, "w", pause=HOUR)
+    assert await problems(cluster, after=HOUR + 1_799) == {"run-unattended": "1"}
+    assert (await problems(cluster, after=2))["transaction-stays-open"] == "1"
+    await report(cluster, 1, "w", pause=HOUR)
+    assert await problems(cluster, after=1) == {}
+
+
+@in_cluster()
+async def test_second_undos_hide_no_stuck_undo(cluster: Cluster) -> None:
+    for _ in range(SCANNED):
+        await cluster.post(f"/v1/transactions/{(number := await cluster.begin('a'))}/rollback")
+        await report(cluster, number, "a", decision="abort", pause=2 * HOUR)
+    stuck = await cluster.begin(path="/v1/transactions", key=None)
+    await cluster.post(f"/v1/transactions/{stuck}/rollback")
+    assert await problems(cluster, after=HOUR) == {"transaction-stays-undoing": str(stuck)}
+
+
 # Runs with a gate.
+
+
+@pytest.mark.parametrize("steps", [["a"], ["a", GATE]])
+@pytest.mark.parametrize("waited", [11, 301])
+@in_cluster()
+async def test_only_runs_with_a_gate_show_a_worker_for_another(
+    cluster: Cluster, steps: list[str], waited: int
+) -> None:
+    await cluster.begin(["a", GATE], timeout=DAY)
+    cluster.node.advance(301_000)
+    other = await cluster.begin(steps, timeout=DAY)
+    cluster.node.advance(1000 * waited)
+    await cluster.claim(id=other, steps=steps)
+    assert await problems(cluster, after=1) == ({} if GATE in steps else {"run-unattended": "1"})
+
+
+@in_loop
+async def test_guard_of_a_gate_reveals_no_key_and_spares_other_locks() -> None:
+    async def acquire(client: Any, name: str) -> Any:
+        path = f"/v1/locks/{name.replace('/', '%2F')}/acquire"
+        return (await client("POST", path, {"owner": "w", "ttl": 10})).status
+
+    async with locked_down() as (_, admin):
+        body = {"participants": ["a", GATE], "timeout": 600, "ask": "in_order"}
+        await admin("POST", "/v1/runs", {**body, "key": "shop/steps/order/ann"})
+        bank = await identity(admin, "bank", "write * bank/")
+        shop = await identity(admin, "shop", "write * shop/")
+        assert await acquire(bank, "shop/steps/order/1") == 403
+        assert await acquire(shop, "shop/steps/order/1") == 400
+        assert await acquire(shop, "shop/steps/order/ann1") == 200
+        assert await acquire(shop, "shop/steps/1") == 200
 
 
 @pytest.mark.parametrize("steps", [None, ["a"]])

@@ -48,7 +48,7 @@ class Waiting(NamedTuple):
         revision: the one at which this state began.
         delays: each of its next functions → seconds after that revision by which it is due.
         has_silent_failure: a failure was reported since the run's last release. It has no event.
-        is_new: it is undecided, and has completed no step.
+        is_new: it is undecided, and has neither completed a step nor begun a wait.
     """
 
     revision: int
@@ -166,7 +166,7 @@ class _Run:
         for name in self.pauses.keys() & delays:
             delays[name] = max(delays[name], self.pauses[name])
         saga = self.saga
-        is_new = saga.decision is None and all(map(is_hook, saga.votes))
+        is_new = saga.decision is None and all(map(is_hook, saga.votes)) and not self.pauses
         has_gate = GATE in saga.begin.participants
         return Waiting(revision, saga.decision, delays, self.has_silent_failure, is_new, has_gate)
 

@@ -1,7 +1,8 @@
 """The rules that keep a backlog or an outage from filling the cluster, from level 10 on.
 
 - A queued run begins exactly if its saga's unfinished queued runs weigh at most half of the free
-  space for transactions. A run that has paused weighs nothing.
+  space for transactions. A run weighs nothing from the pause of a step until that step's vote or
+  the decision.
 - Under pressure, a report of a failure leaves only the last attempt, and the one with the vote.
 - A report is rejected exactly if it is a participant's first, and there is no free space. A pause
   is never rejected.
@@ -60,7 +61,7 @@ class OutageModel(Model):
         self._sagas = sagas
         self._windows: dict[str, set[int]] = defaultdict(set)
         self._with_history: set[tuple[int, str]] = set()
-        self._paused: set[int] = set()
+        self._waits: dict[int, set[str]] = defaultdict(set)
         self._space: _Space | None = None
 
     def read(self, entry: Entry) -> None:
@@ -75,9 +76,10 @@ class OutageModel(Model):
         elif isinstance(command, ReportFailure):
             self._check_report(entry, command, space)
         for number, saga in self._sagas.changed.items():
-            if saga.begin.queued and number not in self._paused:
+            if saga.begin.queued:
+                is_waiting = saga.decision is None and self._waits[number] - saga.votes.keys()
                 window = self._windows[saga_of(saga.begin.key)]
-                (window.discard if saga.finished else window.add)(number)
+                (window.discard if saga.finished or is_waiting else window.add)(number)
 
     def _check_window(self, entry: Entry, saga: str, space: _Space) -> None:
         reply, runs = entry.reply, len(self._windows[saga])
@@ -92,8 +94,8 @@ class OutageModel(Model):
         if isinstance(entry.reply, LimitReached):
             raise Violation(BUDGET, f"a pause of run {report.id} is rejected")
         saga = self._sagas.latest.get(report.id)
-        if saga is not None and is_current(saga, report, entry.reply):
-            self._paused.add(report.id)
+        if saga is not None and report.decision is None and is_current(saga, report, entry.reply):
+            self._waits[report.id].add(report.participant)
             self._windows[saga_of(saga.begin.key)].discard(report.id)
 
     def _check_report(self, entry: Entry, report: ReportFailure, space: _Space | None) -> None:

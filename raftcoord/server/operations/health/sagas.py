@@ -3,6 +3,7 @@
 A due run is not unattended while it waits behind other runs of its saga. That is so if a worker has
 taken a waiting run within the threshold, or still advances one that has been due for longer. A
 queued run also waits behind new ones. A run that a full cluster holds back is counted by itself.
+For a run with a gate, only other runs with a gate show that a worker could take it.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ from raftcoord.machine.locks.events import SIMPLE_OWNER
 from raftcoord.machine.locks.grants import Grant
 from raftcoord.machine.transactions.records import Transaction
 from raftcoord.server.gateway.gateway import Gateway
-from raftcoord.server.runs.notes import attempt_timeout_of
+from raftcoord.server.runs.notes import attempt_timeout_of, pool
 from raftcoord.shared.saga_hooks import is_hook
 
 RUNS_PER_BATCH: Final = 500
@@ -173,7 +174,8 @@ class _Survey:
         elif self._is_held_back(number):
             self._held_back += 1
         else:
-            waiting = self._waiting.setdefault((tuple(prefixes), record.is_queued), Stalled())
+            pools = tuple(pool(prefix, record) for prefix in prefixes)
+            waiting = self._waiting.setdefault((pools, record.is_queued), Stalled())
             waiting.add(StalledRun(self._age(due), number, prefixes[0], _awaited(record, step)))
 
     def _examine_locked(self, number: int, record: Transaction, grant: Grant) -> None:
@@ -185,7 +187,7 @@ class _Survey:
             return
         self._count_if_uncertain(number, attempt_limit)
         if self._age(due) > self._max_age:
-            self._busy.add(saga)
+            self._busy.update((saga, pool(saga, record)))
 
     def _count_if_uncertain(self, number: int, limit: float) -> None:
         """Count a run if it began over `limit` seconds ago, and the notes do not reach so far."""
@@ -196,8 +198,8 @@ class _Survey:
     def result(self) -> StalledRuns:
         """Return the stalled runs, without those that wait for busy workers."""
         unattended = Stalled()
-        for (prefixes, is_queued), waiting in self._waiting.items():
-            is_draining = any(self._is_draining(saga, is_queued=is_queued) for saga in prefixes)
+        for (pools, is_queued), waiting in self._waiting.items():
+            is_draining = any(self._is_draining(saga, is_queued=is_queued) for saga in pools)
             if waiting.longest is not None and not is_draining:
                 unattended.add(waiting.longest, waiting.ids)
         self._overdue.ids.sort()
