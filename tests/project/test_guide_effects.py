@@ -120,7 +120,8 @@ def saga_modules(in_empty_folder: None) -> None:
 def books() -> list[Any]:
     """Return the stock, the shipped orders, and the statuses of the payments."""
     stock = column("checkout", "select pieces from stock union all select * from shipments")
-    return stock + column("provider", "select status from payments order by order_id, id")
+    status = "iif(refunded, 'refunded', status)"
+    return stock + column("provider", f"select {status} from payments order by order_id, id")
 
 
 @pytest.mark.usefixtures("saga_modules")
@@ -163,6 +164,39 @@ def test_webhook_refunds_a_second_payment(cluster: MemoryCluster) -> None:
     pay_again = "payments.create('41', 'valid', 'another key', 'another reference')\n"
     run(PLACE_ORDERS + WORK + pay_again + PLACE_ORDERS + WORK, cluster)
     assert books() == [4, "41", "succeeded", "refunded", "failed"]
+
+
+PAY_BY_LINK = """
+import payments
+from orders import cancel_order, create_tables, place_order, show_order, webhook
+
+create_tables()
+place_order("41", "valid")
+payments.create("41", "valid", "link", None)
+payments.send_webhooks(webhook)
+"""
+
+
+@pytest.mark.usefixtures("saga_modules")
+def test_hook_refunds_an_accepted_payment_that_no_undo_sees(cluster: MemoryCluster) -> None:
+    repeat = "payments.send_webhooks(webhook)"
+    run(PAY_BY_LINK + "cancel_order('41')" + WORK + repeat, cluster)
+    assert books() == [5, "refunded"]
+
+
+@pytest.mark.usefixtures("saga_modules")
+def test_webhook_ignores_the_failure_of_a_second_payment(cluster: MemoryCluster) -> None:
+    fail = "payments.create('41', 'expired', 'other', None)\npayments.send_webhooks(webhook)"
+    run(PAY_BY_LINK + fail + WORK, cluster)
+    assert books()[:4] == [4, "41", "succeeded", "failed"]
+
+
+@pytest.mark.usefixtures("saga_modules")
+def test_webhook_logs_the_payment_of_an_unknown_order(cluster: MemoryCluster) -> None:
+    log = "import logging, sys\nlogging.basicConfig(stream=sys.stdout, format='%(message)s')"
+    output = run(log + PAY_BY_LINK.replace('create("41"', "create(None"), cluster)
+    assert output == ["check payment 1: order None has no run"]
+    assert books() == [5, "succeeded"]
 
 
 IRREVERSIBLE_STEP = """

@@ -35,7 +35,8 @@ async def find_problems() -> list[str]:
     await await_orders()
     async with sessions() as db:
         orders = (await db.scalars(select(Order))).all()
-        payments = (await db.scalars(select(Payment).filter_by(status="succeeded"))).all()
+        kept = select(Payment).filter_by(status="succeeded", refund_key=None)
+        payments = (await db.scalars(kept)).all()
         part = await db.get_one(Part, "bolt")
     await engine.dispose()
 

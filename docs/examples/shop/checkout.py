@@ -1,5 +1,6 @@
 """The saga of an order. Any number of `raftcoord worker checkout:checkout` can run it."""
 
+from contextlib import suppress
 from uuid import UUID
 
 from sqlalchemy import update
@@ -19,9 +20,10 @@ async def order_of(message: Message, db: AsyncSession) -> Order:
 
 
 async def give_back(payment: Payment) -> None:
-    """Refund a payment that has succeeded. The undo and the webhook may both do so."""
+    """Refund a payment that has succeeded. The undo, the hook and the webhook may all do so."""
     if payment.status == "succeeded":
-        await payments.refund(payment.id, key=f"refund/{payment.id}")
+        with suppress(payments.AlreadyRefunded):  # a repeat, after the provider forgot the key
+            await payments.refund(payment.id, key=f"refund/{payment.id}")
 
 
 @checkout.step(db=shop)
@@ -64,8 +66,13 @@ async def ship(message: Message, db: AsyncSession) -> None:
     order.status = "shipped"
 
 
-@checkout.on_abort(db=shop)
-async def cancel(message: Message, db: AsyncSession) -> None:
-    order = await order_of(message, db)
-    order.status = "cancelled"
-    order.reason = message.refusal or message.reason
+@checkout.on_abort  # without db=, so that no transaction is open during the refund
+async def cancel(message: Message) -> None:
+    if "paid" in message.results:  # the undo may have missed this payment, or never run
+        payment = await payments.get(UUID(message.results["paid"]))
+        assert payment is not None
+        await give_back(payment)
+    async with sessions.begin() as db:  # safe to repeat
+        order = await order_of(message, db)
+        order.status = "cancelled"
+        order.reason = message.refusal or message.reason

@@ -84,9 +84,8 @@ class Payment(Base):
     order: Mapped[UUID]
     account: Mapped[str]
     amount: Mapped[Decimal]
-    # Then "failed", or "succeeded" and perhaps "refunded".
-    status: Mapped[str] = mapped_column(default="processing")
-    refund_key: Mapped[str | None] = mapped_column(Text)
+    status: Mapped[str] = mapped_column(default="processing")  # then "failed" or "succeeded"
+    refund_key: Mapped[str | None] = mapped_column(Text)  # None unless it is refunded
     is_reported: Mapped[bool] = mapped_column(default=False)
 
 

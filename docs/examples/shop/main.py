@@ -1,5 +1,6 @@
 """The shop's web API. Serve it with `uvicorn main:app`, in any number of copies."""
 
+import logging
 from uuid import UUID
 
 from fastapi import FastAPI, HTTPException
@@ -14,6 +15,7 @@ from raftcoord.contrib import sql
 NAME = r"^[a-z0-9-]{1,40}$"  # valid in every database
 
 app = FastAPI()
+log = logging.getLogger(__name__)
 
 
 class NewOrder(BaseModel):
@@ -70,5 +72,10 @@ async def webhook(event: Event) -> None:
                 await sql.async_signal(db, checkout, str(payment.order), "paid", str(payment.id))
             elif payment.status == "failed":
                 await sql.async_cancel(db, checkout, str(payment.order), "payment declined")
+                run = await sql.async_status(db, checkout, str(payment.order))
+                if run and "paid" in run.results:  # by another payment
+                    await db.rollback()
     except (TransactionDecided, VoteConflict):  # the order has ended, or has another payment
         await give_back(payment)
+    except UnknownTransaction:  # no refund: it may be for an old order, or another product
+        log.warning("check payment %s: order %s has no run", payment.id, payment.order)

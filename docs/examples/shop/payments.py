@@ -21,6 +21,10 @@ from database import Payment, sessions
 KEY_LIFETIME = 86_400
 
 
+class AlreadyRefunded(Exception):
+    """A second refund of a payment, with a key that the provider does not remember."""
+
+
 async def create(order: UUID, account: str, amount: Decimal, *, key: str, reference: str) -> None:
     """Begin a payment, unless this key has begun one within the last day."""
     now = int(time.time())
@@ -44,13 +48,15 @@ async def get(payment_id: UUID) -> Payment | None:
 
 
 async def refund(payment_id: UUID, *, key: str) -> None:
-    """Refund a payment. Raise ValueError unless it has succeeded, or this is a repeat."""
+    """Refund a payment. Its status stays "succeeded"."""
     async with sessions() as db, db.begin():
         payment = await db.get_one(Payment, payment_id, with_for_update=True)
-        if payment.status != "succeeded" and payment.refund_key != key:
+        if payment.status != "succeeded":
             raise ValueError(f"cannot refund a payment with the status {payment.status}")
-        payment.status = "refunded"
-        payment.refund_key = key
+        if payment.refund_key is None:
+            payment.refund_key = key
+        elif payment.refund_key != key or time.time() >= payment.created + KEY_LIFETIME:
+            raise AlreadyRefunded(payment_id)
 
 
 async def send_webhooks(shop: httpx.AsyncClient) -> None:

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from decimal import Decimal
 from typing import Any
 from unittest.mock import patch
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import httpx
 import pytest
@@ -35,7 +35,8 @@ class Customer:
 
     def __init__(self, web: httpx.AsyncClient) -> None:
         self.web = web
-        self.path = f"/orders/{uuid4()}"
+        self.id = uuid4()
+        self.path = f"/orders/{self.id}"
         self.body = dict(BODY)
 
     async def order(self) -> Any:
@@ -69,8 +70,14 @@ async def taken() -> tuple[int, Decimal]:
     """Return the pieces that have left the stock, and the money that the provider has collected."""
     async with sessions() as db:
         pieces = PIECES - (await db.get_one(Part, "bolt")).pieces
-        amounts = await db.scalars(select(Payment.amount).filter_by(status="succeeded"))
-        return pieces, sum(amounts, Decimal(0))
+        kept = select(Payment.amount).filter_by(status="succeeded", refund_key=None)
+        return pieces, sum(await db.scalars(kept), Decimal(0))
+
+
+async def pay_by_link(web: httpx.AsyncClient, order: UUID, account: str) -> None:
+    """Make a payment that no step has created, and send its webhook."""
+    await payments.create(order, account, Decimal("20.20"), key=account, reference="link")
+    await payments.send_webhooks(web)
 
 
 def losing_responses() -> Any:
@@ -135,8 +142,33 @@ async def test_cancel_refunds_a_paid_order(customer: Customer, raftcoord_work: W
     assert await taken() == ONE_ORDER
 
     assert await customer.cancel() == 202
+    with patch("payments.KEY_LIFETIME", 0):  # the undo and the hook both refund
+        assert (await finish(customer, raftcoord_work))["reason"] == "cancelled"
+    assert await taken() == NOTHING
+
+
+async def test_early_payment_is_refunded(customer: Customer, raftcoord_work: Work) -> None:
+    await customer.order()
+    await pay_by_link(customer.web, customer.id, "rich")
+    assert await customer.cancel() == 202
     assert (await finish(customer, raftcoord_work))["reason"] == "cancelled"
     assert await taken() == NOTHING
+
+
+async def test_failed_payment_spares_a_paid_order(customer: Customer, raftcoord_work: Work) -> None:
+    await customer.order()
+    await raftcoord_work(checkout)
+    await payments.send_webhooks(customer.web)
+    await pay_by_link(customer.web, customer.id, "poor")
+    assert await finish(customer, raftcoord_work) == SHIPPED
+
+
+async def test_payment_of_an_unknown_order_is_logged(
+    customer: Customer, caplog: pytest.LogCaptureFixture
+) -> None:
+    await pay_by_link(customer.web, customer.id, "rich")
+    assert f"order {customer.id} has no run" in caplog.text
+    assert await taken() == (0, Decimal("20.20"))
 
 
 async def test_late_payment_is_refunded(

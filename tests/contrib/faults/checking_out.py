@@ -192,7 +192,8 @@ class Shop:
     def _check_orders(self) -> None:
         books = defaultdict(list)
         for payment in self._world.payments.values():
-            books[payment["order"]].append(payment["status"])
+            status = "refunded" if "refund_key" in payment else payment["status"]
+            books[payment["order"]].append(status)
         shipments = Counter(order for (order,) in self._server.do("select id from shipments"))
         saga = Saga("checkout", db=sql.Database(self._server.connect))
         orders = self._server.do("select id::text, status, reason from shop_orders")

@@ -6,7 +6,7 @@ from datetime import datetime
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-from raftcoord import Saga, StepRefused
+from raftcoord import StepRefused
 from raftcoord.contrib import sql
 from raftcoord.testing.plugin import raftcoord_work
 from tests.contrib.sql.databases import on
@@ -18,13 +18,11 @@ BILLING = examples("docs/guides/pollers.md")[1]
 
 
 @on("postgres")
-def test_each_bill_is_charged_once(database, raftcoord_work, monkeypatch):
+def test_each_bill_is_charged_once(database, raftcoord_work, raftcoord_cluster, monkeypatch):
     accounts = sql.Database(database.connect)
-    bill = Saga("bill", db=accounts)
     failures = {"1/2030-01/1": [TimeoutError()], "2/2030-01/1": [StepRefused("declined")]}
     charges = []
 
-    @bill.step
     def charge(message):
         if errors := failures.get(message.meta["key"]):
             raise errors.pop()
@@ -33,9 +31,19 @@ def test_each_bill_is_charged_once(database, raftcoord_work, monkeypatch):
     def work_in(month):
         guide["datetime"] = Mock(now=lambda zone: datetime(2030, month, 1, tzinfo=zone))
         for _ in range(3):
-            raftcoord_work(guide["monthly"], bill)
+            raftcoord_work(guide["monthly"], guide["bill"])
+        raftcoord_cluster.advance(3 * 86_400)  # as long as a direct debit takes
+        raftcoord_work(guide["bill"])
+        with database.connect() as db:
+            for key in charges:
+                sql.signal(db, guide["bill"], key, "paid", f"payment {key}")
+        raftcoord_work(guide["bill"])
 
-    monkeypatch.setitem(sys.modules, "charging", SimpleNamespace(accounts=accounts, bill=bill))
+    charging = SimpleNamespace(
+        accounts=accounts, charge=charge, refund=lambda message: None, give_back=Mock()
+    )
+    monkeypatch.setitem(sys.modules, "charging", charging)
+    monkeypatch.setitem(sys.modules, "payments", Mock())
     exec(BILLING, guide := {})
     database.do("create table tenants as select generate_series(1, 2) as id", guide["TABLE"])
     work_in(1)

@@ -8,6 +8,10 @@ import httpx
 _provider = httpx.AsyncClient(base_url=os.environ["PROVIDER"], timeout=60, trust_env=False)
 
 
+class AlreadyRefunded(Exception):
+    pass
+
+
 async def call(name, **arguments):
     body = {key: str(value) for key, value in arguments.items()}
     response = await _provider.post(f"/{name}", json=body)
@@ -27,4 +31,5 @@ async def get(payment_id):
 
 
 async def refund(payment_id, *, key):
-    await call("refund", payment=payment_id, key=key)
+    if await call("refund", payment=payment_id, key=key) == "already refunded":
+        raise AlreadyRefunded(payment_id)

@@ -27,7 +27,7 @@ class Plan(NamedTuple):
 
     Attributes:
         charge: the fate of the first request for a payment. A "delayed" one fails, and arrives
-            later. With "forgotten", the provider does not recognize its key again.
+            later. With "forgotten", the provider recognizes neither its key nor the refund's.
         webhook: "early" precedes the response to that request, and "late" follows the order's end.
         cancel: "paid" is sent during the step after the wait, and "last" races with the commit.
     """
@@ -220,15 +220,16 @@ class World(ThreadingHTTPServer):
     def on_get(self, payment: str) -> dict[str, Any]:
         return self.payments[payment]
 
-    def on_refund(self, payment: str, key: str) -> None:
+    def on_refund(self, payment: str, key: str) -> str:
         record = self.payments[payment]
+        plan = self.plans[record["order"]]
         with self._lock:
-            if key in self._keys:
-                return
-            self._keys.add(key)
-            if record["status"] != "succeeded":
-                self.errors.append(AssertionError(f"a refund of {record}"))
-            record["status"] = "refunded"
-        if self.plans[record["order"]].loses_refund:
+            if record["status"] != "succeeded" or record.get("refund_key", key) != key:
+                self.errors.append(AssertionError(f"a refund of {record} with the key {key}"))
+            if "refund_key" in record:
+                return "already refunded" if "forgotten" in plan.charge else "refunded"
+            record["refund_key"] = key
+        if plan.loses_refund:
             self._counts["lost responses"] += 1
             raise ConnectionError
+        return "refunded"
