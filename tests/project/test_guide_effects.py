@@ -148,7 +148,7 @@ def test_saga_charges_once_although_the_provider_forgets_its_key(cluster: Memory
 def test_webhook_refunds_a_payment_that_succeeds_after_the_abort(cluster: MemoryCluster) -> None:
     run(PLACE_ORDERS + LOSE_RESPONSES + WORK, cluster)
     cluster.advance(DAY)
-    (states,) = run(WORK + PLACE_ORDERS, cluster)
+    _, states = run(WORK + PLACE_ORDERS * 2, cluster)  # the second refund is rejected
     assert states.count("('aborted', 'timeout')") == 2
     assert books() == [5, "refunded", "failed"]
 
