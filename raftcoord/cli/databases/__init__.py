@@ -1,6 +1,6 @@
-"""`raftcoord tx recover`, `tx backlog` and `tx status`, and their connections to databases.
+"""`raftcoord tx recover`, `backlog`, `status` and `close`, and their connections to databases.
 
-- `recover`, `backlog`, `status`: the commands.
+- `recover`, `backlog`, `status`: the commands. `status` also has `tx close`.
 - `following`: the schedule of a recovery that runs as a service, also in `raftcoord worker`.
 - `dsn`: chooses the database by `--dsn`.
 - `urls`: splits the value of `--dsn`.

@@ -14,6 +14,7 @@ from raftcoord.cli.shared.common import AS_JSON, duration, getter, show, warn
 
 if TYPE_CHECKING:
     from raftcoord.contrib.sql.backlog import Report
+    from raftcoord.contrib.sql.runs.inspection import Lost
 
 NEEDS_HELP = 1
 _LOST: dict[str, Callable[[Any], object]] = {
@@ -41,7 +42,8 @@ def backlog(dsns: tuple[str, ...], max_age: float | None, as_json: bool) -> None
     saga's window is full count as ready, and raise the age. A slow run or a rejected row does not.
 
     If runs of a Saga with db= are lost, it also shows their number, and the first 100 with their
-    signals. That needs SELECT on the table of runs.
+    signals. That needs SELECT on the table of runs; in PostgreSQL, --max-age fails without it once
+    that table is in use.
 
     Otherwise it needs only SELECT on the outbox, and neither the relay nor the cluster. Pass a
     password as for `tx recover`. Exit status 69 if the database cannot be read.
@@ -61,11 +63,11 @@ def backlog(dsns: tuple[str, ...], max_age: float | None, as_json: bool) -> None
     if lost.total and not as_json:
         click.echo()
         show(lost.runs, as_json, _LOST)
-    if max_age is not None and (problems := _problems(found, lost.total, max_age)):
+    if max_age is not None and (problems := _problems(found, lost, max_age)):
         exit_with("; ".join(problems), NEEDS_HELP)
 
 
-def _problems(found: Report, lost: int, max_age: float) -> list[str]:
+def _problems(found: Report, lost: Lost, max_age: float) -> list[str]:
     """Return the reasons for which the check fails."""
     problems = []
     if found.held_age > max_age:
@@ -86,10 +88,15 @@ def _problems(found: Report, lost: int, max_age: float) -> list[str]:
             f"{found.backlog.rejected} rows are rejected: read the reason in the outbox's column"
             " `error` or in the relay's log, and fix the cause or delete the row"
         )
-    if lost:
+    if lost.is_denied:
         problems.append(
-            f"{lost} runs are lost, because neither the outbox nor the cluster will continue them:"
-            " read each with `raftcoord tx status`, finish or undo its work by hand, and then"
-            " delete its row from the table of runs"
+            "lost runs cannot be found, because this role may not read the table of runs: run"
+            " `grant select on raftcoord.runs to ROLE`"
+        )
+    if lost.total:
+        problems.append(
+            f"{lost.total} runs are lost, because neither the outbox nor the cluster will continue"
+            " them: read each with `raftcoord tx status`, finish or undo its work by hand, and then"
+            " record that with `raftcoord tx close`"
         )
     return problems

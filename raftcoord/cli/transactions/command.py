@@ -17,7 +17,7 @@ from rich.cells import cell_len
 
 from raftcoord.cli.databases.backlog import backlog
 from raftcoord.cli.databases.recover import recover
-from raftcoord.cli.databases.status import status
+from raftcoord.cli.databases.status import close, status
 from raftcoord.cli.shared.common import (
     AS_JSON,
     echo_json,
@@ -113,6 +113,7 @@ def tx() -> None:
 tx.add_command(backlog)
 tx.add_command(recover)
 tx.add_command(status)
+tx.add_command(close)
 
 
 def _with_transaction(command: Callable[..., None]) -> Callable[..., None]:

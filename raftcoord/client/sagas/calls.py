@@ -26,6 +26,7 @@ class Definition(NamedTuple):
         ttl, attempt_timeout, around, settle: as for `Saga`, in seconds.
         reports_exits: whether `sys.exit` in a function is recorded as a failed attempt.
         rows: those of the saga's `db`, if it has one.
+        step_limit: seconds for which a run with a row may retry one step; None for no limit.
         settles_at_once: a second undo directly follows the first, for a test.
     """
 
@@ -37,6 +38,7 @@ class Definition(NamedTuple):
     reports_exits: bool = False
     settle: float = 0.0
     rows: RunRows | None = None
+    step_limit: float | None = None
     settles_at_once: bool = False
 
     def wait_of(self, name: str) -> Wait | None:

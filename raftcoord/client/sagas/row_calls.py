@@ -10,7 +10,7 @@ from raftcoord.client.sagas.claims import Tracked
 from raftcoord.client.sagas.rows import OtherRun, RowState, Run, RunRows
 from raftcoord.client.sagas.second_undos import awaited_functions
 from raftcoord.client.step_results import is_rejected
-from raftcoord.shared.saga_hooks import GATE
+from raftcoord.shared.saga_hooks import GATE, is_hook_of
 
 NO_ROW: Final = RowState({})
 """The state of a run that began before its saga had `db=`, or whose saga has none."""
@@ -37,12 +37,18 @@ class RowCalls:
         parts = saga._view["participants"]
         place = list(parts).index(name)
         wait = self._definition.wait_of(name)
-        # A failed attempt also ends a pause, and can precede the timeout.
-        is_over = parts[name].get("pause") == 0 and "failure" not in parts[name]
+        limit = self._definition.step_limit
+        if wait is None:
+            attempts = parts[name].get("attempts", ())
+            is_over = limit is not None and any(each["ago"] >= limit for each in attempts)
+        else:  # a failed attempt also ends a pause, and can precede the timeout
+            is_over = parts[name].get("pause") == 0 and "failure" not in parts[name]
         return await self._call(
             saga,
             name,
-            lambda rows, run: rows.enter(run, name, place=place, wait=wait, is_over=is_over),
+            lambda rows, run: rows.enter(
+                run, name, place=place, wait=wait, limit=limit, is_over=is_over
+            ),
         )
 
     async def record_failure(self, saga: Tracked, name: str, error: str) -> None:
@@ -50,6 +56,13 @@ class RowCalls:
         if (rows := self._definition.rows) is not None and GATE in saga._view["participants"]:
             with suppress(Exception):
                 await rows.record_failure(_run_of(saga), name, error)
+
+    async def record_later_failure(self, saga: Tracked, name: str, error: str) -> None:
+        """Keep the error of an undo or a hook, like `record_failure`."""
+        if (rows := self._definition.rows) is not None and GATE in saga._view["participants"]:
+            text = f"{subject_of(name, saga.decision)}: {error}"
+            with suppress(Exception):
+                await rows.record_later_failure(_run_of(saga), text)
 
     async def record_decision(self, saga: Tracked, name: str) -> RowState | None:
         """Record the decision before a participant's undo or hook."""
@@ -60,14 +73,21 @@ class RowCalls:
             saga, name, lambda rows, run: rows.record_decision(run, decision, reason)
         )
 
-    async def record_undone(self, saga: Tracked, name: str) -> RowState | None:
-        """Record the end of an abort, if this participant's function was its last.
+    async def record_end(self, saga: Tracked, name: str) -> RowState | None:
+        """Record the end of a run, if this participant's function was its last.
 
         It precedes the acknowledgement, after which no worker would get the run again.
         """
-        if saga.decision != "abort" or set(awaited_functions(saga._view)) - {name}:
+        if saga.decision == "abort":
+            awaited = awaited_functions(saga._view)
+        else:
+            parts = saga._view["participants"]
+            awaited = [
+                one for one in parts if is_hook_of(one, "commit") and not parts[one]["acked"]
+            ]
+        if set(awaited) - {name}:
             return NO_ROW
-        return await self._call(saga, name, lambda rows, run: rows.record_undone(run))
+        return await self._call(saga, name, lambda rows, run: rows.record_end(run))
 
     async def _call(
         self,

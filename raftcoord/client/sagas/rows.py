@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from typing import Any, Final, Literal, NamedTuple
 
 TIMED_OUT: Final = "timeout"
-"""The reason of a run whose wait has ended without a signal."""
+"""The reason of a run whose wait has ended without a signal, or whose step has had its time."""
 
 
 class Wait(NamedTuple):
@@ -67,7 +67,14 @@ class RunRows(ABC):
 
     @abstractmethod
     async def enter(
-        self, run: Run, name: str, *, place: int, wait: Wait | None = None, is_over: bool = False
+        self,
+        run: Run,
+        name: str,
+        *,
+        place: int,
+        wait: Wait | None = None,
+        limit: float | None = None,
+        is_over: bool = False,
     ) -> RowState:
         """Record that a run has reached a step, unless it is aborted.
 
@@ -77,6 +84,8 @@ class RunRows(ABC):
         Args:
             place: the step's position among the run's participants.
             wait: given if the step is a wait.
+            limit: for another step, the seconds from its first call after which a call aborts the
+                run with `TIMED_OUT`.
             is_over: the timeout has passed on the cluster's clock, which a test can advance. It
                 then counts as passed, whatever the database's clock says.
         """
@@ -84,6 +93,10 @@ class RunRows(ABC):
     @abstractmethod
     async def record_failure(self, run: Run, name: str, error: str) -> None:
         """Keep the last error of a step, if the row is still at that step."""
+
+    @abstractmethod
+    async def record_later_failure(self, run: Run, error: str) -> None:
+        """Keep the last error of an undo or a hook, until `record_end`."""
 
     @abstractmethod
     async def record_decision(
@@ -97,5 +110,5 @@ class RunRows(ABC):
         """
 
     @abstractmethod
-    async def record_undone(self, run: Run) -> None:
-        """Record that all undos and `on_abort` have succeeded. A second undo may still follow."""
+    async def record_end(self, run: Run) -> None:
+        """Record that all undos and hooks have succeeded. A second undo may still follow."""

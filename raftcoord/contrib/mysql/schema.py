@@ -45,7 +45,8 @@ _RUN_COLUMNS: Final = (
     f"id {_ORDER} not null, origin {_KEY}, digest varbinary(64) not null,"
     f" uid varbinary({MAX_KEY_BYTES}), state varbinary(16) not null, place int not null,"
     " step blob not null, reason longblob not null, error mediumblob not null,"
-    " signals longblob not null, results longblob not null, deadline double,"
+    " later_error mediumblob not null, signals longblob not null,"
+    " results longblob not null, deadline double,"
     " began double not null, at double not null, checked double not null, ended double,"
     " lost double, primary key (id), index (ended, checked), index (lost)"
 )

@@ -224,7 +224,8 @@ _FENCES_IF_ALLOWED: Final = _if_missing(
 _RUN_COLUMNS: Final = """
         id text collate "C" primary key, origin text not null, digest text not null, uid text,
         state text not null, place int not null, step text not null, reason text not null,
-        error text not null, signals text not null, results text not null,
+        error text not null, later_error text not null, signals text not null,
+        results text not null,
         deadline double precision, began double precision not null, at double precision not null,
         checked double precision not null, ended double precision, lost double precision"""
 _FINISH_RUNS: Final = f"""create index on raftcoord.runs (checked) where ended is null;

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 from urllib.parse import quote
 
 from raftcoord.client import Client, extensions
@@ -51,11 +51,15 @@ def together(
     return extensions.run_in_background(client, send_all())
 
 
-async def wake(connection: ClusterConnection, request: Mapping[str, Any]) -> int | None:
-    """Send a wake. Return the id of its run, or None if the run is gone or already decided."""
+async def wake(
+    connection: ClusterConnection, request: Mapping[str, Any]
+) -> int | Literal["gone", "decided"]:
+    """Send a wake. Return the id of its run, or why the run has not got it."""
     view = await run_named(connection, request["key"])
-    if view is None or view["decision"] is not None or view.get("uid") != request["uid"]:
-        return None
+    if view is None or view.get("uid") != request["uid"]:
+        return "gone"
+    if view["decision"] is not None:
+        return "decided"
     target = f"/v1/transactions/{view['id']}"
     with suppress(TransactionDecided, VoteConflict, Forgotten, OutcomeLost):
         if "wait" in request:
@@ -68,4 +72,4 @@ async def wake(connection: ClusterConnection, request: Mapping[str, Any]) -> int
         else:
             await connection.request("POST", f"{target}/rollback", repeatable=True)
         return int(view["id"])
-    return None
+    return "decided"

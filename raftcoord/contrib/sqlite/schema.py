@@ -24,7 +24,8 @@ _COLUMNS: Final = {
     "raftcoord_runs": (
         "id text primary key, origin text not null, digest text not null, uid text,"
         " state text not null, place integer not null, step text not null, reason text not null,"
-        " error text not null, signals text not null, results text not null, deadline real,"
+        " error text not null, later_error text not null, signals text not null,"
+        " results text not null, deadline real,"
         " began real not null, at real not null, checked real not null, ended real, lost real"
     ),
 }

@@ -5,5 +5,5 @@
 - `status`: what the application sees of a row.
 - `workers`: a worker's operations, each in a transaction of its own.
 - `audit`: the relay marks lost rows, and deletes old ones.
-- `inspection`: what `tx status` and `tx backlog` show.
+- `inspection`: what `tx status` and `tx backlog` show, and what `tx close` does.
 """

@@ -19,6 +19,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any, Final, NamedTuple
+from weakref import WeakSet
 
 from raftcoord.client import Client, Misused
 from raftcoord.client.transactions import has_reached
@@ -36,7 +37,12 @@ RETENTION: Final = timedelta(days=35)
 """Time from a run's end to the deletion of its row."""
 RECHECK: Final = timedelta(hours=1)
 """Time between two checks of a row."""
+RETRY: Final = timedelta(minutes=1)
+"""Time from a failed read of the cluster to the row's next check."""
 _log: Final = logging.getLogger("raftcoord.relay")
+_in_use: Final = WeakSet[Records]()
+_warned: Final = WeakSet[Records]()
+"""The relays that have met a run with a row, and those that have warned of missing rights."""
 
 
 class _Checked(NamedTuple):
@@ -52,12 +58,14 @@ class _Checked(NamedTuple):
 def slices(client: Client, records: Records) -> Iterator[None]:
     """Check the rows that are due, and yield after each slice."""
     if not records.may_read_runs():
+        if records in _in_use or records.has_stored_runs():
+            _warn_of_rights(records)
         return
-    with _unless_denied():
+    with _unless_denied(records):
         for has_ended in (False, True):
             for _ in range(0, clean_up.ROWS_PER_RUN, clean_up.SLICE):
                 if rows := _claim(records, has_ended=has_ended):
-                    _settle(records, _verdicts(client, records, rows))
+                    _check(client, records, rows)
                 if len(rows) < clean_up.SLICE:
                     break
                 yield
@@ -65,20 +73,44 @@ def slices(client: Client, records: Records) -> Iterator[None]:
 
 def check_soon(records: Records, keys: Sequence[str]) -> None:
     """Make the rows of these runs due for the next clean-up."""
-    with _unless_denied(), records.on_runs(writes=True) as db, db.explaining_runs():
-        for key in map(stored_key, keys):
+    with _unless_denied(records):
+        _set_checked(records, [stored_key(key) for key in keys], age=None)
+
+
+def note_use(records: Records) -> None:
+    """Remember that the database has runs with rows. MySQL hides a table from a denied role."""
+    _in_use.add(records)
+
+
+def _set_checked(records: Records, ids: Sequence[str], *, age: timedelta | None) -> None:
+    """Let the last check of these rows have this age. None means that there was none."""
+    with records.on_runs(writes=True) as db, db.explaining_runs():
+        checked = "0" if age is None else f"{db.now} - {age.total_seconds()}"
+        for key in ids:
             if _lock(db, key) is not None:
-                complete(db.run(f"update {db.runs_table} set checked = 0 where id = %s", key))
+                change = f"update {db.runs_table} set checked = {checked} where id = %s"
+                complete(db.run(change, key))
+
+
+def _warn_of_rights(records: Records) -> None:
+    if records not in _warned:
+        _warned.add(records)
+        _log.warning(
+            "this relay can neither find lost runs nor delete old ones, because its role lacks"
+            " rights on the table of runs: run `grant select, update, delete on raftcoord.runs to"
+            " ROLE`; in MySQL, the table is raftcoord_runs"
+        )
 
 
 @contextmanager
-def _unless_denied() -> Iterator[None]:
+def _unless_denied(records: Records) -> Iterator[None]:
     """End the block if the role lacks a right on the table. The outbox must not wait for that."""
     try:
         yield
     except Misused as error:
         if error.fields.get("reason") != "setup":
             raise
+        _warn_of_rights(records)
 
 
 def _claim(records: Records, *, has_ended: bool) -> list[_Checked]:
@@ -116,8 +148,8 @@ def _lock(db: Driver, key: str, checked_before: float = 1e18) -> _Checked | None
     return _Checked(*found[0]) if found else None
 
 
-def _verdicts(client: Client, records: Records, rows: list[_Checked]) -> dict[_Checked, bool]:
-    """Return whether each row's run goes on. Omit the runs that the client may not read."""
+def _check(client: Client, records: Records, rows: list[_Checked]) -> None:
+    """Settle each row by whether its run goes on. Skip the runs that the client may not read."""
     # A worker's run has left the outbox.
     unsent = records.unsent([row.origin for row in rows if row.uid is None])
     verdicts = {
@@ -125,13 +157,18 @@ def _verdicts(client: Client, records: Records, rows: list[_Checked]) -> dict[_C
     }
     others = [row for row in rows if row not in verdicts]
     views = together(client, run_named, [key_of(row.id) for row in others])
+    failures: dict[str, BaseException] = {}
     for row, view in zip(others, views, strict=True):
         if isinstance(view, Forbidden):
             continue
         if isinstance(view, BaseException):
-            raise view
-        verdicts[row] = view is not None and _will_continue(view, row.uid)
-    return verdicts
+            failures[row.id] = view
+        else:
+            verdicts[row] = view is not None and _will_continue(view, row.uid)
+    _settle(records, verdicts)
+    if failures:
+        _set_checked(records, list(failures), age=RECHECK - RETRY)
+        raise next(iter(failures.values()))
 
 
 def _will_begin(error: str | None) -> bool:

@@ -16,6 +16,7 @@ import json
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Literal
 
+from raftcoord.client.errors import Misused
 from raftcoord.client.sagas.rows import TIMED_OUT, OtherRun, RowState, Run, Wait
 from raftcoord.errors import OutcomeLost, TransactionDecided, TransactionExists, VoteConflict
 from raftcoord.shared.saga_hooks import GATE
@@ -37,10 +38,12 @@ class Row:
         uid: that of the first run with this key that a worker has presented.
         place: the position of the last participant that the run has entered; -1 before the first.
         step: the name of the last step or wait that it has entered.
-        deadline: when the last wait that it has begun times out.
+        deadline: when that step or wait times out, if it has a limit.
         signals: for each wait that has ended, or whose signal is early, a list with the signal's
             value. The list is empty if an optional wait has passed without one.
-        reason, error, results, began, ended: see `Status`.
+        error: the last exception of `step`.
+        later_error: the last exception of an undo or a hook, until the run has ended.
+        reason, results, began, ended: see `Status`.
         lost: when a relay found that nothing will continue the run.
     """
 
@@ -56,6 +59,7 @@ class Row:
     signals: dict[str, list[Any]] = field(default_factory=dict)
     reason: Any = None
     error: str | None = None
+    later_error: str | None = None
     results: dict[str, Any] = field(default_factory=dict)
     ended: float | None = None
     lost: float | None = None
@@ -106,7 +110,8 @@ def signal(row: Row, name: str, value: Any) -> Row:
 
 def cancel(row: Row, reason: str) -> Row:
     """Accept a cancel, or raise; see `sql.cancel`."""
-    _require_not_lost(row)
+    if row.state != "committed":  # only its hooks can be lost
+        _require_not_lost(row)
     if row.state in _CLOSED:
         text = f"it is too late to cancel {row.key}: all its steps have succeeded"
         raise TransactionDecided(text, key=row.key, decision="commit")
@@ -125,7 +130,7 @@ def _require_not_lost(row: Row) -> None:
     if row.lost is not None:
         text = (
             f"neither the outbox nor the cluster will continue {row.key}: an operator must finish"
-            " or undo it, and delete its row; see `raftcoord tx backlog`"
+            " or undo it, and then run `raftcoord tx close`; see `raftcoord tx backlog`"
         )
         raise OutcomeLost(text, key=row.key)
 
@@ -133,6 +138,30 @@ def _require_not_lost(row: Row) -> None:
 def _abort(row: Row, reason: Any) -> Row:
     """Close a row to signals and steps. The first reason counts."""
     return row if row.state in _ABORTED else replace(row, state="undoing", reason=reason)
+
+
+# An operator's command.
+
+
+def close(row: Row, now: float, *, state: Literal["committed", "aborted"]) -> Row:
+    """End a lost run that an operator has finished or undone. The row goes on guarding its key."""
+    if row.lost is None:
+        text = f"{row.key} is not lost, so it needs no closing: see `raftcoord tx status`"
+        raise Misused(text, reason="ended")
+    if row.state in (_ABORTED if state == "committed" else ("committed",)):
+        decision, proper = (
+            ("abort", "aborted") if row.state in _ABORTED else ("commit", "committed")
+        )
+        text = (
+            f"{row.key} was {row.state} when it was lost, and the application may have acted on"
+            f" that: finish that work, and close the run as {proper}"
+        )
+        raise TransactionDecided(text, key=row.key, decision=decision)
+    if state == "aborted":
+        row = _abort(row, "lost")
+    # If the run turns up again, this `uid` keeps its workers from repeating the operator's work.
+    uid = f"closed {row.uid or ''}".strip()
+    return replace(row, state=state, uid=uid, ended=now, lost=None, later_error=None)
 
 
 # A worker's operations; see `RunRows`. `admit` precedes each of the others.
@@ -145,14 +174,27 @@ def admit(row: Row, run: Run) -> Row:
     return replace(row, uid=run.uid, results=row.results | run.results, lost=None)
 
 
-def enter(row: Row, now: float, *, name: str, place: int, wait: Wait | None, is_over: bool) -> Row:
-    """Move a row to a step, and begin or end its wait."""
+def enter(
+    row: Row,
+    now: float,
+    *,
+    name: str,
+    place: int,
+    wait: Wait | None,
+    limit: float | None,
+    is_over: bool,
+) -> Row:
+    """Move a row to a step, and begin or end its wait or its time limit."""
     if row.state in (*_ABORTED, *_CLOSED) or place < row.place:
         return row
     if name == GATE:
         return replace(row, state="committing", place=place, error=None)
     if place > row.place:
         row = replace(row, state="running", place=place, step=name, deadline=None, error=None)
+    if wait is None and limit is not None:
+        if row.deadline is None:
+            return replace(row, deadline=now + limit)
+        return _abort(row, TIMED_OUT) if now >= row.deadline or is_over else row
     if wait is None or name in row.signals:
         return row
     deadline = now + wait.timeout if row.deadline is None else row.deadline
@@ -169,7 +211,12 @@ def fail(row: Row, name: str, error: str) -> Row:
     return replace(row, error=error) if row.step == name and row.state not in _CLOSED else row
 
 
-def decide(row: Row, now: float, *, decision: Literal["commit", "abort"], reason: Any) -> Row:
+def fail_later(row: Row, error: str) -> Row:
+    """Keep the error of an undo or a hook, beside that of the step."""
+    return replace(row, later_error=error) if row.ended is None else row
+
+
+def decide(row: Row, *, decision: Literal["commit", "abort"], reason: Any) -> Row:
     """Record the cluster's decision. Raises TransactionDecided if the row has the opposite one."""
     is_opposite = row.state in (_ABORTED if decision == "commit" else ("committed",))
     if is_opposite:
@@ -181,12 +228,15 @@ def decide(row: Row, now: float, *, decision: Literal["commit", "abort"], reason
         raise TransactionDecided(text, key=row.key, decision=decision)
     if decision == "abort":
         return _abort(row, reason)
-    return row if row.state == "committed" else replace(row, state="committed", ended=now)
+    return replace(row, state="committed")
 
 
-def end_undos(row: Row, now: float) -> Row:
-    """Record that an aborted run is undone."""
-    return replace(row, state="aborted", ended=now) if row.state == "undoing" else row
+def end(row: Row, now: float) -> Row:
+    """Record that a decided run has no undo or hook left. Until then, it can be lost."""
+    if row.ended is not None or row.state not in ("undoing", "committed"):
+        return row
+    state: State = "aborted" if row.state == "undoing" else "committed"
+    return replace(row, state=state, ended=now, later_error=None)
 
 
 def state_for_worker(row: Row, now: float, name: str | None = None) -> RowState:

@@ -14,12 +14,14 @@ class Status(NamedTuple):
             will continue a run that is `lost`.
         step: the last step or wait that the run has entered, or None.
         reason: after an abort, the value of `StepRefused`, the reason of `cancel`, or else the
-            cluster's reason. A wait that has timed out gives `"timeout"`.
-        error: the last exception of `step`, or None.
+            cluster's reason. A wait or step that has timed out gives `"timeout"`, and
+            `raftcoord tx close` gives `"lost"`.
+        error: the last exception of `step`, or None. From the failure of an undo or a hook until
+            the run has `ended`, that function's name and last exception instead.
         results: the results of the steps so far, and the value of each accepted signal, by name.
         began: when `saga` added the run.
         deadline: while the run is `waiting`, when that wait times out; otherwise None.
-        ended: when the run became `committed` or `aborted`, or None.
+        ended: when the run's last undo or hook succeeded, or None.
     """
 
     state: Literal["queued", "running", "waiting", "committed", "undoing", "aborted", "lost"]
@@ -40,7 +42,7 @@ def status_of(row: Row) -> Status:
         state=state if row.lost is None else "lost",
         step=row.step,
         reason=row.reason,
-        error=row.error,
+        error=row.later_error or row.error,
         results=row.results | row.accepted,
         began=row.began,
         deadline=row.deadline if row.state == "waiting" else None,

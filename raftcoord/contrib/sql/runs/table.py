@@ -3,7 +3,7 @@
 They are the attributes of `rules.Row`, with these differences:
 
 - `id` is the `key`, as `stored_key` returns it.
-- `step`, `signals`, `reason`, `error` and `results` are JSON in ASCII.
+- `step`, `signals`, `reason`, `error`, `later_error` and `results` are JSON in ASCII.
 - `at` is when the row was last written, other than by a relay.
 - `checked` is when the row was added, or last checked by a relay; see `audit`.
 
@@ -21,7 +21,7 @@ from raftcoord.contrib.sql.runs.rules import Row
 from raftcoord.errors import UnknownTransaction
 
 _COLUMNS: Final = tuple(each.name for each in fields(Row) if each.name != "key")
-_JSON: Final = ("step", "signals", "reason", "error", "results")
+_JSON: Final = ("step", "signals", "reason", "error", "later_error", "results")
 
 
 def stored_key(key: str) -> str:

@@ -35,22 +35,32 @@ class Rows(RunRows):
         self._in_loop = in_loop
 
     async def enter(
-        self, run: Run, name: str, *, place: int, wait: Wait | None = None, is_over: bool = False
+        self,
+        run: Run,
+        name: str,
+        *,
+        place: int,
+        wait: Wait | None = None,
+        limit: float | None = None,
+        is_over: bool = False,
     ) -> RowState:
-        rule = partial(rules.enter, name=name, place=place, wait=wait, is_over=is_over)
+        rule = partial(rules.enter, name=name, place=place, wait=wait, limit=limit, is_over=is_over)
         return rules.state_for_worker(*await self._apply(run, rule), name)
 
     async def record_failure(self, run: Run, name: str, error: str) -> None:
         await self._apply(run, lambda row, _: rules.fail(row, name, error))
 
+    async def record_later_failure(self, run: Run, error: str) -> None:
+        await self._apply(run, lambda row, _: rules.fail_later(row, error))
+
     async def record_decision(
         self, run: Run, decision: Literal["commit", "abort"], reason: Any
     ) -> RowState:
         rule = partial(rules.decide, decision=decision, reason=reason)
-        return rules.state_for_worker(*await self._apply(run, rule))
+        return rules.state_for_worker(*await self._apply(run, lambda row, _: rule(row)))
 
-    async def record_undone(self, run: Run) -> None:
-        await self._apply(run, rules.end_undos)
+    async def record_end(self, run: Run) -> None:
+        await self._apply(run, rules.end)
 
     async def _apply(self, run: Run, rule: Rule) -> tuple[Row, float]:
         """Commit what a rule makes of a run's row. Return that row and the database's time."""

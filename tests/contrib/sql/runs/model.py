@@ -35,17 +35,13 @@ class Model:
     has_passed: bool = False
     reason: str | None = None
     decision: str | None = None
-    is_undone: bool = False
+    has_ended: bool = False
     is_bound: bool = False
     is_lost: bool = False
 
     @property
     def is_at_open_wait(self) -> bool:
         return self.reached == WAIT and self.value is None and not self.has_passed
-
-    @property
-    def has_ended(self) -> bool:
-        return self.is_undone or self.decision == "commit"
 
     @property
     def signals(self) -> dict[str, str]:
@@ -55,8 +51,10 @@ class Model:
     def state(self) -> str:
         if self.is_lost:
             return "lost"
+        if self.decision == "commit":
+            return "committed"
         if self.has_ended:
-            return "aborted" if self.is_undone else "committed"
+            return "aborted"
         if self.reason is not None:
             return "undoing"
         if self.reached < 0:
@@ -80,8 +78,8 @@ class Model:
             yield "commit"
         if self.decision != "commit":
             yield "abort"
-        if self.decision == "abort":
-            yield "undone"
+        if self.decision is not None:
+            yield "end"
         if self.is_bound:
             yield "other run"
         if not self.has_ended:
@@ -97,8 +95,8 @@ class Model:
         if operation not in OF_APPLICATION:
             run = replace(self, is_bound=True, is_lost=False)._after_worker(operation)
             waits = run.state == "waiting" and operation == "enter paid"
-            return run, "ok" if operation == "undone" else (run.signals, run.reason, waits)
-        if self.is_lost:
+            return run, "ok" if operation == "end" else (run.signals, run.reason, waits)
+        if self.is_lost and (operation, self.decision) != ("cancel", "commit"):
             return self, "OutcomeLost"
         if operation == "cancel":
             if self.reached == GATE and self.reason is None:
@@ -117,8 +115,8 @@ class Model:
             return replace(self, decision="commit")
         if operation == "abort":
             return replace(self, decision="abort", reason=self.reason or "rollback")
-        if operation == "undone":
-            return replace(self, is_undone=True)
+        if operation == "end":
+            return replace(self, has_ended=True)
         if self.reason is not None:
             return self
         if operation != "expire":

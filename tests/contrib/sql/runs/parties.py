@@ -105,8 +105,8 @@ class Party:
             return "OtherRun"
 
     async def _as_worker(self, operation: str) -> RowState | None:
-        if operation == "undone":
-            await self.rows.record_undone(RUN)
+        if operation == "end":
+            await self.rows.record_end(RUN)
             return None
         if operation == "other run":
             return await self.rows.record_decision(RUN._replace(uid="second"), "abort", "rollback")

@@ -5,11 +5,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftcoord.client import Saga
+from raftcoord.client import Saga, Unavailable
 from raftcoord.contrib import sql
 from raftcoord.contrib.sql import clean_up, recovery
 from raftcoord.contrib.sql.runs import audit
-from raftcoord.errors import BodyTooLarge, OutcomeLost
+from raftcoord.errors import BodyTooLarge, OutcomeLost, TransactionDecided
 from raftcoord.testing import MemoryCluster
 from tests.contrib.sql.backlogs import limit_windows
 from tests.contrib.sql.databases import DAY, execute, on, through
@@ -21,6 +21,7 @@ __all__ = ["requests", "shop"]
 def test_forgotten_run_is_lost_after_an_hour_and_fails_the_check(shop, caplog):
     shop.waiting("1", "ä2")
     shop.pay("1")
+    shop.database.do(f"delete from {shop.table}")  # the wake
     shop.forget("1")
     shop.pass_time(HOUR - 600)
     shop.recover()
@@ -39,6 +40,73 @@ def test_forgotten_run_is_lost_after_an_hour_and_fails_the_check(shop, caplog):
     assert (found["lost"], found["lost_runs"][0]["key"]) == (1, "steps/checkout/1")
     shop.database.do(f"delete from {shop.runs} where id = 'steps/checkout/1'")
     assert shop.command("backlog", "--max-age", "1h").exit_code == 0
+
+
+@on("postgres", "sqlite")
+def test_closed_row_still_guards_its_key_and_calls_no_function(shop):
+    shop.waiting("done", "undone")
+    assert "not lost" in shop.command("close", "steps/checkout/done", "--as", "aborted").stderr
+    shop.pay("done")
+    shop.database.do(f"update {shop.runs} set lost = 1")  # the cluster has both runs after all
+    for key, state in ("done", "committed"), ("undone", "aborted"):
+        assert shop.command("close", f"steps/checkout/{key}", "--as", state).exit_code == 0
+    assert shop.command("backlog", "--max-age", "1h").exit_code == 0
+    shop.advance()
+    shop.place("done", "undone")
+    shop.pay("done")
+    with pytest.raises(TransactionDecided):
+        shop.pay("undone")
+    shop.db.rollback()
+    shop.audit()
+    assert (shop.states("done", "undone"), shop.seen) == (["committed", "aborted"], [])
+    assert shop.rows() == []
+
+
+@on("postgres", "sqlite")
+def test_committed_run_can_be_lost_until_its_last_hook_has_succeeded(shop):
+    def mail(message):
+        if message.key.endswith("hook"):
+            raise OSError("no mail")
+
+    shop.saga.on_commit(lambda message: None, name="first")
+    shop.saga.on_commit(mail)
+    shop.waiting("hook", "done")
+    shop.pay("hook", "done")
+    shop.advance()
+    found = sql.status(shop.db, shop.saga, "hook")
+    assert (found.state, found.ended, "no mail" in found.error) == ("committed", None, True)
+    shop.pass_time(2 * HOUR)
+    with MemoryCluster() as cluster, cluster.client() as client:
+        sql.recover(client, shop.db)
+    assert shop.states("hook", "done") == ["lost", "committed"]
+    with pytest.raises(TransactionDecided):
+        shop.cancel("hook")
+    shop.db.rollback()
+    assert "as committed" in shop.command("close", "steps/checkout/hook", "--as", "aborted").stderr
+
+
+@on("sqlite")
+def test_wake_that_finds_no_run_has_its_row_checked_at_once(shop):
+    shop.waiting("1")
+    shop.pay("1")
+    with MemoryCluster() as cluster, cluster.client() as client:
+        sql.recover(client, shop.db)
+    assert shop.states("1") == ["lost"]
+
+
+@on("postgres", "sqlite")
+def test_failed_read_postpones_only_its_row_and_only_by_a_minute(shop, monkeypatch):
+    shop.waiting("1", "2")
+    with monkeypatch.context() as patch:
+        patch.setattr(audit, "together", lambda *_: [Unavailable("no leader"), None])
+        with pytest.raises(Unavailable):
+            shop.audit()
+    assert sorted(shop.states("1", "2")) == ["lost", "waiting"]
+    shop.forget("1")
+    shop.forget("2")
+    shop.pass_time(61)
+    shop.recover()
+    assert shop.states("1", "2") == ["lost", "lost"]
 
 
 def test_rows_in_transit_are_not_lost_but_one_without_its_outbox_row_is(shop, monkeypatch):
@@ -222,11 +290,10 @@ def test_database_without_the_table_works_as_before(shop):
 
 @on("postgres", "mysql", "mariadb")
 @pytest.mark.parametrize("may_read", [False, True])
-def test_role_without_rights_on_the_table_still_relays(shop, may_read):
+def test_role_without_rights_on_the_table_still_relays(shop, may_read, caplog):
     database, user = shop.database, f"relay_{shop.database.name}"
-    shop.waiting("1")
-    shop.pay("1")
-    shop.pass_time(2 * HOUR)
+    sql.setup(shop.db)
+    shop.db.commit()
     if shop.is_postgres:
         account, tables = user, ["steps", "fences", "outbox", "queue"]
         database.do(f"create role {user} login")
@@ -242,9 +309,19 @@ def test_role_without_rights_on_the_table_still_relays(shop, may_read):
         database.do(f"grant select on {shop.runs} to {account}")
     dsn = database.url().replace("//postgres@", f"//{user}@").replace("//root", f"//{user}")
     database.url = lambda: dsn
-    relay = shop.command("recover", "--nodes", shop.client._core.urls[0])
-    assert (relay.exit_code, relay.stderr, shop.rows()) == (0, "", [])
+    unused = shop.command("recover", "--nodes", shop.client._core.urls[0])
+    assert (unused.exit_code, unused.stderr, "grant" in caplog.text) == (0, "", False)
     assert shop.command("backlog", "--max-age", "1h").exit_code == 0
+
+    shop.waiting("1")
+    shop.pay("1")
+    shop.pass_time(2 * HOUR)
+    relay = shop.command("recover", "--nodes", shop.client._core.urls[0])
+    assert (relay.exit_code, shop.rows()) == (0, [])
+    assert "grant select, update, delete" in relay.stderr + caplog.text
+    check = shop.command("backlog", "--max-age", "1h")
+    fails = shop.is_postgres and not may_read  # MySQL hides the table
+    assert (check.exit_code, "grant select" in check.stderr) == (fails, fails)
     assert shop.command("status", "steps/checkout/1").exit_code == (0 if may_read else 69)
 
 

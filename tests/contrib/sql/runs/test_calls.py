@@ -111,7 +111,7 @@ def test_a_worker_and_a_waiting_status_on_each_connection(database, variant, par
         ):
             found = await db.call("status", SAGA, "42", wait=600)
         assert (found.state, found.results) == ("undoing", {"reserve": 0.1, "paid": "payment 1"})
-        await rows.record_undone(RUN)  # the connection is still idle
+        await rows.record_end(RUN)  # the connection is still idle
 
     run(database, variant, work)
     assert (len(pauses), party.status()[0]) == (2, "aborted")
@@ -214,7 +214,7 @@ def test_the_largest_values_are_kept(party):
     sql.signal(party.connection, SAGA, "42", "paid", value)
     sql.cancel(party.connection, SAGA, "42", reason)
     party.connection.commit()
-    complete(party.rows.record_undone(RUN._replace(results=results)))
+    complete(party.rows.record_end(RUN._replace(results=results)))
     found = sql.status(party.connection, SAGA, "42")
     assert (found.reason, found.results) == (reason, results | {"paid": value})
 
@@ -272,7 +272,7 @@ def test_a_saga_without_db_has_no_rows(memory):
 def test_a_plain_function_that_opens_an_asynchronous_connection_is_explained(raftcoord_client):
     db = sql.Database(lambda: asyncio.sleep(0))
     for use in (
-        lambda: complete(db._run_rows(in_loop=False).record_undone(RUN)),
+        lambda: complete(db._run_rows(in_loop=False).record_end(RUN)),
         lambda: db.connect_relay().__enter__(),
         lambda: db._recover(raftcoord_client),
     ):
@@ -321,7 +321,7 @@ def test_a_role_with_the_grants_of_the_other_tables_keeps_working(database, part
         app.do("begin")
     sql.setup(party.connection)
     database.do(grant.format(runs))
-    assert (app.do("begin"), app.do("cancel"), app.do("undone")) == ("ok", "ok", "ok")
+    assert (app.do("begin"), app.do("cancel"), app.do("end")) == ("ok", "ok", "ok")
 
 
 @through("postgres", "postgres psycopg2")

@@ -184,7 +184,7 @@ def shop(database, level, caplog):
                 "enter", lambda name, is_over, **_: "expire" if is_over else f"enter {name}"
             ),
             made.observed("record_decision", lambda decision, _: decision),
-            made.observed("record_undone", lambda: "undone"),
+            made.observed("record_end", lambda: "end"),
             made.client,
             made.rival,
         ):

@@ -94,7 +94,7 @@ def test_a_run_without_the_wait_accepts_its_signal(party):
         party.do(operation)
     party.take_outbox()
     assert (party.do("signal"), party.take_outbox()) == ("ok", [])
-    assert party.status() == ("committed", "ship", None, {"paid": "payment 1"}, True)
+    assert party.status() == ("committed", "ship", None, {"paid": "payment 1"}, False)
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_the_row_tells_why_a_run_has_failed(party):
         party.rows.record_failure(charged, "ship", "HTTP 503: é\0\udc80"),  # late, after the abort
         party.rows.record_failure(RUN, "charge", "from a stale worker"),
         party.rows.record_decision(RUN, "abort", "rollback"),
-        party.rows.record_undone(RUN),
+        party.rows.record_end(RUN),
     ):
         complete(operation)
     found = sql.status(party.connection, checkout(), "42")
