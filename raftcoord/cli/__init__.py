@@ -8,7 +8,7 @@ command is one file. A larger command, or a family of commands, is a package:
 - `cluster`: `cluster`, `status` and `budget`.
 - `security`: `access` and `certs`.
 - `shared`: the common options, output and error handling.
-- `databases`: `tx recover`, `tx backlog`, `tx status`, and the database connections of `worker`.
+- `databases`: `tx recover`, `backlog`, `status`, `close`, and the database connections of `worker`.
 - `lock_run`: the supervision of the child process of `lock run`.
 """
 

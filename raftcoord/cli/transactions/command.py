@@ -80,7 +80,7 @@ _FORGETTING_SECOND_UNDOS = (
 )
 _FORGETTING_ROW = (
     "Unless the run's row in the application's database is already committed or aborted, the relay"
-    " will mark it `lost`, and `raftcoord tx backlog` will list it until you delete it."
+    " will mark it `lost`, and `raftcoord tx backlog` will list it until you close it."
 )
 _SHRINKING = (
     "Its participants, results, attempts and meta will be deleted. Its id, key and outcome stay"
