@@ -79,7 +79,7 @@ _FORGETTING_SECOND_UNDOS = (
     " none takes effect late: {names}."
 )
 _FORGETTING_ROW = (
-    "Unless the run's row in the application's database is already committed or aborted, the relay"
+    "Unless the run's row in the application's database has no undo or hook left, the relay"
     " will mark it `lost`, and `raftcoord tx backlog` will list it until you close it."
 )
 _SHRINKING = (
