@@ -17,7 +17,7 @@ from rich.cells import cell_len
 
 from raftcoord.cli.databases.backlog import backlog
 from raftcoord.cli.databases.recover import recover
-from raftcoord.cli.databases.status import status
+from raftcoord.cli.databases.status import close, status
 from raftcoord.cli.shared.common import (
     AS_JSON,
     echo_json,
@@ -79,8 +79,8 @@ _FORGETTING_SECOND_UNDOS = (
     " none takes effect late: {names}."
 )
 _FORGETTING_ROW = (
-    "Unless the run's row in the application's database is already committed or aborted, the relay"
-    " will mark it `lost`, and `raftcoord tx backlog` will list it until you delete it."
+    "Unless the run's row in the application's database has no undo or hook left, the relay"
+    " will mark it `lost`, and `raftcoord tx backlog` will list it until you close it."
 )
 _SHRINKING = (
     "Its participants, results, attempts and meta will be deleted. Its id, key and outcome stay"
@@ -113,6 +113,7 @@ def tx() -> None:
 tx.add_command(backlog)
 tx.add_command(recover)
 tx.add_command(status)
+tx.add_command(close)
 
 
 def _with_transaction(command: Callable[..., None]) -> Callable[..., None]:
