@@ -39,7 +39,7 @@ RECHECK: Final = timedelta(hours=1)
 """Time between two checks of a row."""
 RETRY: Final = timedelta(minutes=1)
 """Time from a failed read of the cluster to the row's next check."""
-_log: Final = logging.getLogger("raftcoord.relay")
+_log: Final = logging.getLogger("raftcoord.sagas")
 _in_use: Final = WeakSet[Records]()
 _warned: Final = WeakSet[Records]()
 """The relays that have met a run with a row, and those that have warned of missing rights."""
