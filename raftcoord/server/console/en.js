@@ -507,7 +507,7 @@ export default {
   "forget-run-text.committed": "All steps are done, and stay so. Forgetting is final.",
   "forget-hooks": "No worker will call these hooks any more, so do their work by hand: {hooks}.",
   "forget-second-undos": "These steps are undone, but no worker will undo them a second time, so check by hand that none takes effect late: {steps}.",
-  "forget-row": "Unless the run's row in the application's database is already committed or aborted, the relay will mark it lost, and raftcoord tx backlog will list it until you delete it.",
+  "forget-row": "Unless the run's row in the application's database has already ended, the relay will mark it lost, and raftcoord tx backlog will list it until you run raftcoord tx close.",
   "forget-force": "Force: forget it even while a process runs a step, undo or hook",
   "forget-refused": "Nothing was changed: {process} has had this run for {time}, and its step, undo or hook can still take effect. Wait for it or stop that process, and check the run again.",
   "forget-advanced": "Nothing was changed: a worker has advanced this run meanwhile. Look at it again, and check that nothing was also done by hand.",

@@ -573,7 +573,7 @@ export default {
   "forget-run-text.committed": "所有步骤都已完成，并将保持不变。此操作无法撤销。",
   "forget-hooks": "工作进程不会再调用以下钩子，请手动完成它们的工作：{hooks}。",
   "forget-second-undos": "以下步骤已撤销，但工作进程不会再撤销第二次，请手动确认它们没有延迟生效：{steps}。",
-  "forget-row": "除非该事务在应用数据库中的记录已是 committed 或 aborted，否则中继会将其标记为 lost；在你删除该记录之前，raftcoord tx backlog 会一直列出它。",
+  "forget-row": "除非该事务在应用数据库中的记录已经结束，否则中继会将其标记为 lost；在你运行 raftcoord tx close 之前，raftcoord tx backlog 会一直列出它。",
   "forget-force": "强制：即使仍有进程在执行步骤、补偿或钩子，也放弃该事务",
   "forget-refused": "未做任何更改：{process} 已执行该事务 {time}，其步骤、补偿或钩子仍可能生效。请等待它结束或停止该进程，然后重新检查该事务。",
   "forget-advanced": "未做任何更改：工作进程在此期间推进了该事务。请重新查看，并确认没有同时手动处理过。",
