@@ -19,12 +19,22 @@ import pytest
 from cluster.harness.waiting import wait_for
 from raftcoord.client import Message, Saga
 from raftcoord.client.options import TTL
+from raftcoord.contrib import sql
 from raftcoord.testing import MemoryCluster
 from tests.cli.helpers import run
 from tests.project.hosts.steps import DOCS, steps_under
 from tests.project.leftovers import unfinished
 from tests.project.runner import ROOT
-from tests.project.saga_runbook import DIAGNOSIS, FAILS, GIVE_UP, HANGS, NO_WORKER, PAGE, UNDO_HANGS
+from tests.project.saga_runbook import (
+    DIAGNOSIS,
+    FAILS,
+    GIVE_UP,
+    HANGS,
+    LOST,
+    NO_WORKER,
+    PAGE,
+    UNDO_HANGS,
+)
 from tests.server.operations.saga_runs import Run
 
 pytestmark = pytest.mark.slow
@@ -181,7 +191,7 @@ class Incident:
 
     def undo_by_hand(self) -> list[str]:
         """Undo the steps that the runbook's query finds, and return their names."""
-        (query,) = re.findall(r"```sql\n(.*?)```", (DOCS / PAGE).read_text(), re.S)
+        (query,) = re.findall(r"```sql\n\s*(select.*?)```", (DOCS / PAGE).read_text(), re.S)
         query = query.replace("'orders'", "'test'").replace("17", str(self.saved_run()["id"]))
         found = [name for database in CHANGES for (name,) in self._execute(database, query)]
         for name in found:
@@ -308,3 +318,28 @@ def test_an_idle_worker_that_hangs_without_its_lock_is_restarted(incident: Incid
     incident.await_hang()
     incident.repair("before-do-credit")
     assert incident.final_books() == DONE
+
+
+def test_a_lost_run_is_found_at_once_and_closed(tmp_path: Path) -> None:
+    (statement,) = re.findall(r"```sql\n\s*(update.*?)```", (DOCS / PAGE).read_text(), re.S)
+    (close,) = steps_under(PAGE, LOST)
+    ((_, command),) = close.blocks
+    path = tmp_path / "shop.db"
+    checkout = Saga("checkout", db=sql.Database(lambda: sqlite3.connect(path)))
+    checkout.wait_for("paid", timeout=600)
+    with closing(sqlite3.connect(path)) as db:
+        sql.setup(db)
+        with db:
+            sql.saga(db, checkout, key="42")
+        with MemoryCluster() as former, former.client() as client:
+            sql.recover(client, db)
+            checkout.work(client, once=True)
+        with MemoryCluster() as cluster, cluster.client() as client:
+            sql.recover(client, db)
+            assert sql.status(db, checkout, "42").state == "waiting"
+            with db:
+                db.execute(statement)
+            sql.recover(client, db)
+        assert sql.status(db, checkout, "42").state == "lost"
+        run(*command.replace("DSN", f"sqlite:///{path}").split()[1:])
+        assert sql.status(db, checkout, "42").state == "aborted"
