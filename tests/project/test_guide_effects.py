@@ -192,6 +192,19 @@ def test_webhook_ignores_the_failure_of_a_second_payment(cluster: MemoryCluster)
 
 
 @pytest.mark.usefixtures("saga_modules")
+def test_webhook_knows_a_payment_by_another_spelling(cluster: MemoryCluster) -> None:
+    run(PAY_BY_LINK + "webhook('1')" + WORK, cluster)
+    assert "refunded" not in books()
+
+
+@pytest.mark.usefixtures("saga_modules")
+def test_refunded_payment_pays_for_no_order(cluster: MemoryCluster) -> None:
+    refund = "payments.refund(1, key='by hand')\npayments.send_webhooks"
+    run(PAY_BY_LINK.replace("payments.send_webhooks", refund) + WORK, cluster)
+    assert "41" not in books()
+
+
+@pytest.mark.usefixtures("saga_modules")
 def test_webhook_logs_the_payment_of_an_unknown_order(cluster: MemoryCluster) -> None:
     log = "import logging, sys\nlogging.basicConfig(stream=sys.stdout, format='%(message)s')"
     output = run(log + PAY_BY_LINK.replace('create("41"', "create(None"), cluster)

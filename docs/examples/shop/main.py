@@ -68,7 +68,7 @@ async def webhook(event: Event) -> None:
         raise HTTPException(404, "unknown payment")
     try:
         async with sessions.begin() as db:
-            if payment.status == "succeeded":
+            if payment.status == "succeeded" and payment.refund_key is None:
                 await sql.async_signal(db, checkout, str(payment.order), "paid", str(payment.id))
             elif payment.status == "failed":
                 await sql.async_cancel(db, checkout, str(payment.order), "payment declined")

@@ -27,7 +27,8 @@ async def find(*, reference):
 
 
 async def get(payment_id):
-    return await call("get", payment=payment_id)
+    payment = await call("get", payment=payment_id)
+    return payment and SimpleNamespace(**{"refund_key": None, **vars(payment)})
 
 
 async def refund(payment_id, *, key):
