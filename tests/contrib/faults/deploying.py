@@ -337,8 +337,11 @@ class Shop:
     def _check_calls(self) -> None:
         logs = "".join(worker.log.read_text() for worker in (*self._stopped, *self._workers))
         ended = calls(logs, "ended")
-        repeated = [call for call, times in ended.items() if times > 1]
+        # The undo of a charge with an unknown outcome is called a second time.
+        seconds = [call for call, times in ended.items() if (call[1], times) == ("undo-charge", 2)]
+        repeated = [call for call, times in ended.items() if times > 1 and call not in seconds]
         assert not repeated, f"called again after they had succeeded: {repeated}"
+        self.counts["second undos"] = len(seconds)
         self.counts["calls of workers that were not killed"] = ended.total()
         self.counts["calls that the restart failed"] = len(database_failures(logs))
 

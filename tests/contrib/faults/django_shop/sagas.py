@@ -1,5 +1,6 @@
 """The saga of an order. Release 2 of the shop adds a hook."""
 
+import inspect
 from functools import cache
 from typing import Any
 
@@ -38,8 +39,10 @@ def cancel(message: Message) -> None:
 def saga_for(kind: str) -> Saga:
     """Return the saga with the limits for a kind of order. A run keeps them in any worker."""
     options = {"ttl": 10, "retry_interval": 0.25, "timeout": 3600, **_LIMITS.get(kind, {})}
+    if "settle" in inspect.signature(Saga).parameters:  # the previous release runs this module too
+        options["settle"] = 1
     shop = sql.Database("default")
-    saga = Saga("checkout", around=actions.printed, settle=1, **options)
+    saga = Saga("checkout", around=actions.printed, **options)
     saga.step(actions.reserve, db=shop).undo(actions.release)
     saga.step(charge).undo(refund)
     saga.on_commit(actions.ship, db=shop)

@@ -34,7 +34,7 @@ def begin_failing(shop, refund, timeout=None):
     ],
 )
 def test_long_wait_does_not_extend_the_default_retries_of_a_step(
-    shop, raftcoord_cluster, clock, hours, timeout, reason
+    shop, raftcoord_cluster, clock, hours, timeout, reason, caplog
 ):
     refund = Mock()
     charge = begin_failing(shop, refund, timeout)
@@ -44,6 +44,7 @@ def test_long_wait_does_not_extend_the_default_retries_of_a_step(
     shop.work()
     assert sql.status(shop.db, shop.saga, "1").reason == reason
     assert (charge.call_count, refund.call_count) == ((1, 1) if reason else (2, 0))
+    assert ("step charge of steps/checkout/1 has timed out" in caplog.text) == bool(reason)
 
 
 @on("postgres", "sqlite")
