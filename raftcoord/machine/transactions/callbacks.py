@@ -57,6 +57,8 @@ class Callbacks:
     def pending(self, number: int, names: list[str]) -> dict[str, Callback]:
         """Return the callbacks of those participants that have one, in the given order."""
         rows = self.table.rows
+        if not rows:
+            return {}
         return {name: row for name in names if (row := rows.get((number, name))) is not None}
 
     def add(self, number: int, urls: dict[str, str], due: int = 0) -> None:
