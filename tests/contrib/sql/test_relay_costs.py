@@ -1,5 +1,6 @@
 """A backlog delays no recovery, and rows that wait or are gone cost a relay next to nothing."""
 
+import re
 import time
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -132,7 +133,8 @@ def test_mysql_reads_only_a_range_of_a_table_that_seems_empty(backlog):
     queries = {call.args[0] for call in statements.call_args_list if "by due" in call.args[0]}
     plans = [backlog.database.do(f"explain format = tree {query}")[0][0] for query in queries]
     assert len(plans) >= 3
-    assert [plan for plan in plans if "range scan" not in plan] == []
+    # A range whose ends are equal is a lookup.
+    assert [plan for plan in plans if not re.search(r"range scan|using due \(due = ", plan)] == []
 
 
 def test_full_looks_take_a_bounded_share_and_need_a_commit(clock):

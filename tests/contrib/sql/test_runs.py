@@ -62,13 +62,16 @@ def test_only_a_callers_key_without_a_retention_outlasts_the_hour(
         sql.saga(db, brief, key="brief")
         generated = sql.saga(db, order)
         db.commit()
-        return generated, [part.outcome for part in sql.recover(client, db)]
+        return generated, sql.recover(client, db)
 
     generated, _ = relay()
     order.work(client, once=True)
     raftcoord_cluster.advance(7_200)
     assert order.get(client, generated) is None
-    assert relay()[1] == ["duplicate", "sent", "sent"]
+    named = order.get(client, "named").id
+    # SQLite delivers the rows of one millisecond in any sequence.
+    outcomes = sorted((part.outcome, part.transaction == named) for part in relay()[1])
+    assert outcomes == [("duplicate", True), ("sent", False), ("sent", False)]
     assert order.run(client, {"items": [{"a": 2, "b": 1}], "price": 1.5}, key="named").shrunk
 
 

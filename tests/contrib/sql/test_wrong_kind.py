@@ -9,7 +9,7 @@ import pytest
 from sqlalchemy.ext.asyncio import async_sessionmaker
 from sqlalchemy.orm import sessionmaker
 
-from raftcoord.client import AsyncClient, Client
+from raftcoord.client import AsyncClient, Client, Saga
 from raftcoord.contrib import sql
 from raftcoord.errors import Malformed
 from raftcoord.server.saga_callbacks.messages import sign
@@ -17,11 +17,17 @@ from raftcoord.testing import MemoryCluster
 from tests.contrib.sql.databases import Database, is_async, on, through
 from tests.contrib.sql.programs import DO, MAIL, VARIANTS, Program, run
 
+CHECKOUT = Saga("checkout", db=sql.Database(lambda: None))
+CHECKOUT.wait_for("paid", timeout=60)
+RUN = {"saga": CHECKOUT, "key": "1"}
 ARGUMENTS = {
+    "cancel": RUN,
     "fence": {"name": "stock", "token": 1},
     "saga": {"urls": MAIL},
     "send": {"urls": MAIL},
     "setup": {},
+    "signal": {**RUN, "name": "paid", "value": 1},
+    "status": RUN,
     "step": {"message": DO},
 }
 
