@@ -133,7 +133,7 @@ def test_mysql_reads_only_a_range_of_a_table_that_seems_empty(backlog):
     queries = {call.args[0] for call in statements.call_args_list if "by due" in call.args[0]}
     plans = [backlog.database.do(f"explain format = tree {query}")[0][0] for query in queries]
     assert len(plans) >= 3
-    # A range whose ends are equal is a lookup.
+    # If both bounds are equal, MySQL shows an index lookup instead of a range scan.
     assert [plan for plan in plans if not re.search(r"range scan|using due \(due = ", plan)] == []
 
 
