@@ -95,8 +95,24 @@ def test_a_failed_installation_ends_the_build(start, tmp_path):
     assert not (tmp_path / "passed").exists()
 
 
+JUST_FORKED = f"""#!{sys.executable}
+import os, subprocess, sys
+os.setpgid(0, 0)
+sys.exit(subprocess.call(sys.argv[3:]))
+"""
+"""A `timeout` that passes no signal on, like GNU's in the moment after its fork."""
+
+
+@pytest.mark.parametrize("has_just_forked", [False, True])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_ends_the_running_step_and_starts_no_other(start, tmp_path, number):
+def test_a_signal_ends_the_running_step_and_starts_no_other(
+    start, tmp_path, number, has_just_forked
+):
+    if has_just_forked:
+        timeout = tmp_path / ".ci/installed/bin/timeout"
+        timeout.parent.mkdir(parents=True)
+        timeout.write_text(JUST_FORKED)
+        timeout.chmod(0o755)
     build = start("waiting", "passing")
     step = Identity.of(int(read_until(build, "pid").split()[-1]))
     build.send_signal(number)
