@@ -9,8 +9,8 @@ Its `state` says how many appends may be in flight:
 
 Its `pace` says when new entries are sent; see `deferral`:
 
-- `PROMPT`: at once, since a client may wait at the follower. A new connection, a forwarded
-  command, a rejection and a response that does not say `idle` all lead here.
+- `PROMPT`: at once, and so is their commit, since a client may wait at the follower. A new
+  connection, a forwarded command, a rejection and a response without `idle` all lead here.
 - `DEFERRABLE`: at once. The follower has reported that it is idle, so a commit that does not need
   its copy may lead to `DEFERRED`.
 - `DEFERRED`: only with a heartbeat or a read's round. The end of the period leads to `DEFERRABLE`.

@@ -105,8 +105,10 @@ class Replication:
         core.set_commit(commit)
         self.deferred_appends.committed()
         for follower in core.followers.values():
-            if follower.awaited_index and follower.awaited_index <= commit:
-                self.push_commit(follower.node, follower.awaited_index)
+            if follower.pace == PROMPT and follower.awaited_index <= commit:
+                # A follower that lags gets the commit index with its next append.
+                if follower.awaited_index or commit < follower.next_index:
+                    self.push_commit(follower.node, commit)
                 follower.awaited_index = 0
 
     def await_commit(self, member: str, index: int) -> None:
@@ -313,7 +315,9 @@ class Replication:
         # them: deferred probes would prolong the search for the matching entry. A response never
         # defers a follower. `DeferredAppends` does that, if a commit has not needed its copy.
         if not m.idle or not m.ok or follower.awaited_index:
-            follower.pace = PROMPT
+            if follower.pace != PROMPT:
+                follower.pace = PROMPT
+                self.push_commit(node, core.commit)
         elif follower.pace == PROMPT:
             follower.pace = DEFERRABLE
         # A response without `matched`, as to a heartbeat, says nothing about the log. After a
