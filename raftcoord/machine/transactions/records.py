@@ -27,6 +27,7 @@ from raftcoord.shared.saga_keys import saga_prefix
 NO_DEADLINE: Final = 1 << 52
 """Deadline of a transaction without a timeout. That of a queued run is this plus its timeout."""
 _NAME: Final = attrgetter("name")
+_HAS_ACKED: Final = attrgetter("acked")
 
 
 class Participant(Record, frozen=True):
@@ -90,7 +91,7 @@ class Transaction(Record, frozen=True):
         """open → committed | aborted → finished."""
         if self.decision is None:
             return "open"
-        if all(participant.acked for participant in self.participants):
+        if all(map(_HAS_ACKED, self.participants)):
             return "finished"
         return "committed" if self.decision == "commit" else "aborted"
 
@@ -155,7 +156,7 @@ class Transaction(Record, frozen=True):
 
     def names(self) -> list[str]:
         """Return the names of the participants."""
-        return [item.name for item in self.participants]
+        return list(map(_NAME, self.participants))
 
     def has_gate(self) -> bool:
         """Return whether `saga_hooks.GATE` is a participant."""
