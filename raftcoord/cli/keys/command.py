@@ -12,6 +12,7 @@ from urllib.parse import quote
 import click
 from msgspec.json import encode
 
+from raftcoord.cli.keys.copying import export_keys, import_keys
 from raftcoord.cli.keys.values import FORMATS, as_line, from_argument, from_file, print_value
 from raftcoord.cli.shared.common import (
     AS_JSON,
@@ -261,6 +262,8 @@ def list_keys(client: Client, prefix: str, names: bool, as_json: bool) -> None:
 
 
 key.add_command(list_keys, "ls")  # the name that the other groups use
+key.add_command(export_keys)
+key.add_command(import_keys)
 
 
 def _preview(entry: Mapping[str, Any]) -> str:

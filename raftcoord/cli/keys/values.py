@@ -20,7 +20,11 @@ _INTEGERS: Final = range(-(1 << 63), 1 << 64)
 
 def from_argument(argument: str, form: str | None) -> Any:
     """Return the value of an argument, in one of `FORMATS` or, for None, the one that fits."""
-    data = os.fsencode(argument)
+    return from_bytes(os.fsencode(argument), form)
+
+
+def from_bytes(data: bytes, form: str | None) -> Any:
+    """Do the same for bytes. Raises UsageError if they do not have the format."""
     text = _decode(data, form)
     return data if text is None else _parse(text, form)
 
