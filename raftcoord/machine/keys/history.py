@@ -103,6 +103,11 @@ class History:
         return self._counters.get(_BYTES, 0)
 
     @property
+    def start(self) -> int:
+        """The position before the oldest change or stub."""
+        return self._counters.get(_DROPPED, 0) + 1
+
+    @property
     def end(self) -> int:
         """The current position."""
         return self._counters.get(_LAST, 0) + 1
@@ -115,7 +120,7 @@ class History:
         known = version if version > EMPTY_VERSION else self._counters.get(_FIRST, version)
         if known < self._counters.get(_OLDEST, 0):
             raise self._forgotten(version)
-        numbers = range(self._counters.get(_DROPPED, 0) + 1, self.end)
+        numbers = range(self.start, self.end)
         return numbers.start + bisect_right(numbers, version, key=lambda at: self.table[at].version)
 
     def check_future(self, version: int) -> None:
@@ -126,10 +131,14 @@ class History:
                 f"{text}; read the keys again", revision=version, oldest=self.oldest
             )
 
-    def changes(self, position: int, count: int) -> Iterator[KeyChange]:
-        """Return up to `count` changes or stubs from a position on. Raises RevisionForgotten."""
+    def check_kept(self, position: int) -> None:
+        """Raise RevisionForgotten if a change from a position on was dropped."""
         if position <= self._counters.get(_DROPPED, 0):
             raise self._forgotten(self.oldest - 1)
+
+    def changes(self, position: int, count: int) -> Iterator[KeyChange]:
+        """Return up to `count` changes or stubs from a position on. Raises RevisionForgotten."""
+        self.check_kept(position)
         return map(self.table.__getitem__, range(position, min(position + count, self.end)))
 
     def old_entry(self, change: KeyChange) -> Packed:

@@ -36,6 +36,7 @@ from raftcoord.errors import (
 )
 from raftcoord.machine.budget import Budget
 from raftcoord.machine.events import Collection
+from raftcoord.machine.keys.change_index import ChangeIndex
 from raftcoord.machine.keys.conditions import Plan
 from raftcoord.machine.keys.history import History
 from raftcoord.machine.keys.records import ABSENT, NO_ENTRY, Entry, KeyChange, Packed
@@ -82,6 +83,7 @@ class KeyStore(Resource):
             store, "key-values", bytes, Entry, survives_restore=True, ordered=True, cost=cost
         )
         self.history = History(store, deadlines, budget)
+        self.change_index = ChangeIndex(self.history)
         deadlines.on(_TIMER, self.expire, survives_restore=True)
         sessions.on_end_of_all(HOLDING, self.session_ended)
 

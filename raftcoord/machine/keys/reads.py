@@ -41,7 +41,8 @@ def read_span(machine: HasKeys, span: Span, position: int, enough: int = ALL) ->
     """Return the keys of a span as they were at a position of the history.
 
     Args:
-        enough: number of present keys after which to stop. Undoing may add and remove some.
+        enough: number of present keys, or of changed ones, after which the read may stop. It can
+            return more or fewer, because undoing adds and removes keys.
 
     Raises:
         RevisionForgotten: the history lacks changes after the position, or a value of the span.
@@ -56,7 +57,11 @@ def read_span(machine: HasKeys, span: Span, position: int, enough: int = ALL) ->
         rest = Span(next(reversed(part)) + b"\0", span.end) if len(part) == limit else None
     if position < machine.key_store.history.end:
         covered = span if rest is None else Span(span.start, rest.start)
-        yield from _undo(machine, rows, covered, position)
+        changed, end = yield from _first_changes(machine, covered, position, enough)
+        if end != covered.end:
+            rows = {key: packed for key, packed in rows.items() if key < end}
+            rest = Span(end, span.end)
+        yield from _undo(machine, rows, changed)
     return Found(sorted(rows), rows, rest)
 
 
@@ -93,21 +98,43 @@ def count_span(machine: HasKeys, span: Span, position: int) -> Incremental[int]:
     return count
 
 
+def _first_changes(
+    machine: HasKeys, span: Span, position: int, enough: int
+) -> Incremental[tuple[dict[bytes, int], bytes]]:
+    """Return key → number of its first change since a position, and the end of the keys searched.
+
+    That end is the span's, unless far more than `enough` keys have changed. After the deletion of a
+    prefix, each page of a list would otherwise restore the keys of all later pages too.
+    """
+    changed: dict[bytes, int] = {}
+    end = machine.key_store.history.end
+    while True:
+        found, position = machine.key_store.change_index.find(span, position)
+        for key, number in found:
+            changed.setdefault(key, number)
+        if len(changed) > 2 * enough:
+            keys = sorted(changed)
+            changed = {key: changed[key] for key in keys[:enough]}
+            span = Span(span.start, keys[enough])
+        if position >= end:
+            return changed, span.end
+        yield
+
+
 def _undo(
-    machine: HasKeys, rows: dict[bytes, Packed], span: Span, position: int
+    machine: HasKeys, rows: dict[bytes, Packed], changed: dict[bytes, int]
 ) -> Incremental[None]:
-    """Give each key of the span the entry that it had before its first change since a position."""
-    undone: set[bytes] = set()
-    for start in range(position, machine.key_store.history.end, ROWS_PER_YIELD):
-        if start > position:
+    """Give each changed key the entry that it had before the change with the given number."""
+    for count, (key, number) in enumerate(changed.items(), 1):
+        if count % ROWS_PER_YIELD == 0:
             yield
-        for change in machine.key_store.history.changes(start, ROWS_PER_YIELD):
-            if (key := change.key) in span and key not in undone:
-                undone.add(key)
-                if change.old == NO_ENTRY:
-                    rows.pop(key, None)
-                else:
-                    rows[key] = machine.key_store.history.old_entry(change)
+        history = machine.key_store.history
+        history.check_kept(number)
+        change = history.table[number]
+        if change.old == NO_ENTRY:
+            rows.pop(key, None)
+        else:
+            rows[key] = history.old_entry(change)
 
 
 def check_resumable(machine: HasKeys, span: Span, version: int) -> Incremental[None]:

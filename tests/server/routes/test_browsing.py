@@ -83,13 +83,11 @@ async def test_lists_stay_within_the_permitted_prefix(target: str) -> None:
 
 
 @pytest.mark.parametrize("delimiter", ["/", "é/"])
-@pytest.mark.parametrize("max_undone", [1, folders.MAX_UNDONE])
 @in_loop
 async def test_folders_match_a_model_at_each_version(
-    monkeypatch: pytest.MonkeyPatch, delimiter: str, max_undone: int
+    monkeypatch: pytest.MonkeyPatch, delimiter: str
 ) -> None:
     monkeypatch.setattr(folders, "KEYS_PER_SEEK", 2)
-    monkeypatch.setattr(folders, "MAX_UNDONE", max_undone)
     random = Random(1)
     states: dict[int, set[str]] = {}
     names: set[str] = set()

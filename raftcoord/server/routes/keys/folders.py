@@ -16,8 +16,6 @@ from raftcoord.server.routes.keys.values import as_text
 from raftcoord.shared.incremental import Incremental
 
 KEYS_PER_SEEK: Final = 32
-MAX_UNDONE: Final = 100_000
-"""Changes after which a page ends early. Each seek reads all changes since the list's version."""
 
 Row = tuple[str, Packed | None]
 """A key with its entry, or a folder with None."""
@@ -47,13 +45,8 @@ class Folder(NamedTuple):
         start = span.start if after is None else max(span.start, self.start_after(after))
         rows: list[Row] = []
         enough = KEYS_PER_SEEK
-        undone = 0
         while start < span.end:
-            # Even a page that ends early needs a row, because the next page starts after it.
-            if rows and undone >= MAX_UNDONE:
-                return rows, True
             found = yield from read_span(machine, Span(start, span.end), position, enough)
-            undone += machine.key_store.history.end - position
             before = len(rows)
             while (at := bisect_left(found.keys, start)) < len(found.keys):
                 key = found.keys[at]
@@ -70,7 +63,7 @@ class Folder(NamedTuple):
             # The last subfolder may reach beyond the keys that were read.
             start = span.end if found.rest is None else max(start, found.rest.start)
             # A seek finds no row if its keys are newer than the position, or not text. Many more
-            # such keys may follow, and each seek undoes the changes again, so the next reads more.
+            # such keys may follow, so the next reads more.
             enough = KEYS_PER_SEEK if len(rows) > before else 4 * enough
             yield
         return rows, False

@@ -162,7 +162,8 @@ def _first_rows(
     while rest is not None and len(rows) < count:
         found = yield from read_span(machine, rest, position, enough)
         rows += islice(_text_rows(found.keys, found.rows), count - len(rows))
-        rest, enough = found.rest, 4 * enough  # each round reads the history since the position
+        rest = found.rest
+        enough *= 4  # some keys were newer than the position, or not text, and many may follow
     return rows
 
 
