@@ -26,6 +26,9 @@ MAX_SHOWN: Final = 1_024
 """Warnings that are remembered as shown. Their texts have a program's keys, which may be ids."""
 _INTEGERS: Final = range(-(1 << 63), 1 << 64)
 """The integers that MessagePack can encode."""
+_OBJECTS: Final = (dict, Mapping)
+_CONTAINERS: Final = (list, tuple, *_OBJECTS)
+"""The types that become arrays or objects. `Mapping` is last, because checking for it is slow."""
 NOT_ENCODABLE: Final = (TypeError, ValueError, OverflowError, RecursionError)
 _shown: dict[Any, Any] = {}
 _log = logging.getLogger("raftcoord.sagas")
@@ -71,7 +74,7 @@ def copy_json(value: object, report: Callable[[Mismatch], None], path: Path = ()
         TooDeep: the value has more than `MAX_DEPTH` levels.
         Malformed: a str has a lone surrogate.
     """
-    if value is None or isinstance(value, bool):
+    if _is_plain(value):
         return value
     if isinstance(value, str):
         return arguments.name("value", value)
@@ -83,17 +86,32 @@ def copy_json(value: object, report: Callable[[Mismatch], None], path: Path = ()
         if math.isfinite(value):
             return float(value)
         mismatch = Mismatch(path, value, f"is {value}, which JSON cannot hold", "use None or a str")
-    elif not isinstance(value, Mapping | list | tuple):
+    elif not isinstance(value, _CONTAINERS):
         problem = f"has the type {type(value).__name__}, which JSON cannot hold"
         mismatch = Mismatch(path, value, problem, _advice(value))
     elif len(path) >= MAX_DEPTH:
         raise TooDeep
-    elif isinstance(value, Mapping):
+    elif type(value) is not list and isinstance(value, _OBJECTS):
         return _copy_object(value, report, path)
     else:
-        return [copy_json(item, report, (*path, at)) for at, item in enumerate(value)]
+        return [
+            item if _is_plain(item) else copy_json(item, report, (*path, at))
+            for at, item in enumerate(value)
+        ]
     report(mismatch)
     return None
+
+
+def _is_plain(value: Any) -> bool:
+    """Return True for the usual scalars, which need neither a copy nor a path for a report."""
+    kind = type(value)
+    if kind is str:
+        return str.isascii(value)
+    if kind is int:
+        return value in _INTEGERS
+    if kind is float:
+        return math.isfinite(value)
+    return kind is bool or value is None
 
 
 def _copy_object(
@@ -101,11 +119,15 @@ def _copy_object(
 ) -> dict[str, Any]:
     copy = {}
     for name, item in value.items():
-        if not isinstance(name, str):
-            problem = f"has the {type(name).__name__} key {arguments.shown(name)}"
+        if type(name) is str and name.isascii():
+            key = name
+        elif isinstance(name, str):
+            key = arguments.name("value", name)
+        else:
+            key = arguments.shown(name)
+            problem = f"has the {type(name).__name__} key {key}"
             report(Mismatch(path, name, problem, "JSON's keys are str", is_key=True))
-        key = arguments.name("value", name) if isinstance(name, str) else arguments.shown(name)
-        copy[key] = copy_json(item, report, (*path, key))
+        copy[key] = item if _is_plain(item) else copy_json(item, report, (*path, key))
     return copy
 
 

@@ -6,6 +6,7 @@ from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum, IntEnum
 from typing import Any
+from unittest.mock import patch
 from uuid import UUID
 
 import pytest
@@ -196,3 +197,13 @@ def test_a_warning_is_shown_once_and_remembered_within_a_bound(
         for name in "aaabcdefa":
             client.lock("a", meta={name: Decimal(1), "other": Decimal(2)})
     assert "".join(str(one.message)[len("meta['")] for one in seen) == "abcdefa"
+
+
+def test_a_copy_visits_plain_scalars_without_a_call_and_shares_no_container() -> None:
+    value = {"scalars": ["a", 1, 0.5, True, None], "nested": {"name": "b"}}
+    with patch.object(json_values, "copy_json", side_effect=json_values.copy_json) as copy_json:
+        copy = copy_json(value, pytest.fail)
+    assert copy == value
+    assert copy["scalars"] is not value["scalars"]
+    assert copy["nested"] is not value["nested"]
+    assert copy_json.call_count == 3

@@ -3,14 +3,18 @@
 import asyncio
 import json
 import math
+from random import Random
+from unittest.mock import patch
 
 import msgspec
 import pytest
 
 from raftcoord import commands as c
-from raftcoord.commands import KeyBounds
+from raftcoord.commands import KeyBounds, bounds
+from raftcoord.errors import Malformed
 from raftcoord.server.gateway import read_batcher
 from raftcoord.server.gateway.watches import keys as key_watches
+from raftcoord.server.routes.keys import values
 from tests.machine.helpers import copy_of
 from tests.server.handling.access_helpers import identity, locked_down
 from tests.server.harness import TIMEOUT, in_loop, served
@@ -58,6 +62,38 @@ async def test_a_value_that_only_msgpack_has_is_rejected(value):
     async with served() as server:
         body = msgspec.msgpack.encode({"value": value})
         assert (await server.request("PUT", "/v1/keys/k", body, MSGPACK)).json()["field"] == "value"
+
+
+@pytest.mark.parametrize(
+    "head", [b"\xdc\0\0", b"\xdd\0\0\0\0", b"\xde\0\0", b"\xdf\0\0\0\0", b"\x90", b"\x80"]
+)
+def test_each_form_of_a_container_is_counted_before_the_value_is_built(head):
+    count = values.MAX_CONTAINERS + 1
+    sent = msgspec.Raw(b"\xdd" + count.to_bytes(4) + head * count)
+    with patch.object(values, "_from_msgpack") as build, pytest.raises(Malformed, match="arrays"):
+        values.ValueParser(msgpack=True).parse(sent, None)
+    build.assert_not_called()
+
+
+def test_a_large_value_with_few_containers_is_not_walked_in_python():
+    sent = msgspec.Raw(msgspec.msgpack.encode([{"note": "x" * 100}] * 1_000))
+    with patch.object(values, "unpackb") as walk:
+        values.ValueParser(msgpack=True).parse(sent, None)
+    walk.assert_not_called()
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_brackets_in_strings_do_not_count_as_nesting(seed):
+    random = Random(seed)
+
+    def text():
+        return "".join(random.choices('[]{}"\\x', k=random.randrange(4)))
+
+    value = text()
+    for _ in range(bounds.META_DEPTH):
+        value = random.choice([[text(), value, text()], {text(): value}])
+    assert values.ValueParser().is_json(msgspec.json.encode(value))
+    assert not values.ValueParser().is_json(msgspec.json.encode([text(), value]))
 
 
 @pytest.mark.parametrize("container", [[], {}])

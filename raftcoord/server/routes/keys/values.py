@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 from msgpack import unpackb
 
-from raftcoord.commands import KeyBounds, Span, bounds, text_start
+from raftcoord.commands import KeyBounds, Span, bounds
 from raftcoord.errors import Malformed
 from raftcoord.machine.keys.records import Entry
 from raftcoord.server.collector import paused
@@ -35,7 +35,9 @@ _MAX_ITEMS: Final = KeyBounds.VALUE_BYTES // 2 + 2
 _NOT_JSON: Final = "contains something that JSON cannot represent; send bytes as data"
 _TOO_MANY: Final = f"exceeds the {MAX_CONTAINERS} arrays and objects of one request"
 _SQUARE: Final = bytes.maketrans(b"{}", b"[]")
-_NOT_BRACKETS: Final = bytes(set(range(256)) - set(b"[]{}"))
+_NOT_MARKS: Final = bytes(set(range(256)) - set(b'[]{}"'))
+_NO_CONTAINER: Final = bytes(set(range(256)) - {*range(0x80, 0xA0), *range(0xDC, 0xE0)})
+"""Bytes that start neither a map nor an array in MessagePack."""
 _JSON_STARTS: Final = frozenset(b'{["tfn-0123456789 \t\r\n')
 _from_json = msgspec.json.Decoder().decode
 _from_msgpack = msgspec.msgpack.Decoder().decode
@@ -158,7 +160,9 @@ class ValueParser:
         # in Python. Without escaped backslashes and quotes, every second piece between quotes is a
         # string, whose brackets do not count. `{"a": ["]"], "b": {}}` becomes `[[][]]`.
         unescaped = stored.replace(b"\\\\", b"").replace(b'\\"', b"")
-        brackets = b"".join(unescaped.split(b'"')[::2]).translate(_SQUARE, _NOT_BRACKETS)
+        # Most strings have no brackets. Removing their quotes in pairs leaves few pieces to split.
+        marks = unescaped.translate(_SQUARE, _NOT_MARKS).replace(b'""', b"")
+        brackets = b"".join(marks.split(b'"')[::2])
         self._containers += len(brackets) // 2
         if self._containers > MAX_CONTAINERS:
             raise _bad_value(_TOO_MANY)
@@ -175,7 +179,8 @@ def _decode_msgpack(sent: bytes) -> Any:
 
     A container takes one byte, and building 262,000 of them would stall the node for 0.13 s.
     """
-    if len(sent) > MAX_CONTAINERS:
+    # Counting the bytes that could start a container is far quicker than counting the containers.
+    if len(sent) > MAX_CONTAINERS and len(sent.translate(None, _NO_CONTAINER)) > MAX_CONTAINERS:
         seen = count(1)
 
         def discard(_: object) -> None:
@@ -198,8 +203,10 @@ def _bad_value(problem: str) -> Malformed:
 
 def as_text(key: bytes) -> str | None:
     """Return a key as text; None if it is not UTF-8, which only etcd's protocol allows."""
-    text = text_start(key)
-    return text if key.isascii() or len(text.encode()) == len(key) else None
+    try:
+        return key.decode()
+    except UnicodeDecodeError:
+        return None
 
 
 def preview(value: bytes, size: int) -> str | None:
