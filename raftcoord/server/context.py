@@ -4,6 +4,7 @@ import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property, partial
+from itertools import islice
 from typing import Annotated, Any, TypeVar
 
 from raftcoord.consensus.bootstrap.backups import Download
@@ -220,6 +221,8 @@ def page(
     key: Callable[[_T], Any],
     view: Callable[[_T], Any] = lambda row: row,
     surcharge: Callable[[_T], int] = lambda row: 0,
+    *,
+    are_small: bool = False,
 ) -> tuple[list[Any], Any]:
     """Return the entries of a page, and the cursor of the next page or None.
 
@@ -229,21 +232,32 @@ def page(
         key: returns the cursor that follows a row.
         view: converts a row into an entry.
         surcharge: returns the bytes to add for a row that is slow to read for its size.
+        are_small: converting all rows is quick, even if they do not fit. They are then measured
+            together first, which is faster and gives the same page.
     """
+    if are_small:
+        rows = list(islice(rows, size + 1))
+        whole = list(map(view, rows[:size]))
+        if _page_bytes(whole) + sum(map(surcharge, rows[:size])) <= PAGE_BYTES:
+            return whole, key(rows[size - 1]) if len(rows) > size else None
     entries: list[Any] = []
     cursor, spent = None, 0
     for row in rows:
         if len(entries) == size:
             return entries, cursor
         entry = view(row)
-        data = to_json(entry)
-        containers = data.count(b"[") + data.count(b"{")
-        spent += len(data) + 1 + CONTAINER_BYTES * containers + surcharge(row)
+        spent += _page_bytes(entry) + surcharge(row)
         if entries and spent > PAGE_BYTES:
             return entries, cursor
         entries.append(entry)
         cursor = key(row)
     return entries, None
+
+
+def _page_bytes(value: Any) -> int:
+    """Return the bytes that a value and its comma count for in a page."""
+    data = to_json(value)
+    return len(data) + 1 + CONTAINER_BYTES * (data.count(b"[") + data.count(b"{"))
 
 
 async def list_by_name(

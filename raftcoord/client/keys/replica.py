@@ -16,8 +16,8 @@ from operator import attrgetter
 
 from raftcoord.client.errors import Misused
 from raftcoord.client.keys.events import CURRENT, START, KeyEvent, KeyEvents
-from raftcoord.client.keys.store import list_at
-from raftcoord.client.keys.values import KeyChange, parse_integer
+from raftcoord.client.keys.store import Fields, read_pages
+from raftcoord.client.keys.values import KeyChange, change_of, parse_integer
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.background import Background
 from raftcoord.client.runtime.clock import now
@@ -167,10 +167,15 @@ class Replica:
 
     async def _difference(self, event: KeyEvent) -> KeyEvent:
         """Return the event with the changes that turn the copy into the keys at its version."""
+        listed: dict[str, KeyChange] = {}
+
+        def add(page: list[Fields]) -> None:
+            for fields in page:
+                listed[fields["key"]] = change_of(fields)
+
         # While `open` is waiting, each page has the deadline of any request.
         async with self._connection.deadlines.exempt() if self._was_complete else nullcontext():
-            entries = await list_at(self._connection, self.prefix, event.version)
-        listed = {one.key: KeyChange(one.key, one.value, one.version) for one in entries}
+            await read_pages(self._connection, self.prefix, event.version, add)
         written = [change for key, change in listed.items() if self.latest.get(key) != change]
         gone = [key for key in self.latest if key not in listed]
         deleted = [KeyChange(key, None, event.version, deleted=True) for key in gone]

@@ -8,7 +8,7 @@ thread, because a large one would delay the renewal of leases in the background 
 from __future__ import annotations
 
 import math
-from collections.abc import Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from copy import deepcopy
 from typing import Any, Final
 from urllib.parse import quote
@@ -50,15 +50,27 @@ async def list_at(connection: ClusterConnection, prefix: str, version: int = 0) 
     Raises:
         RevisionForgotten: the version left the history before the last page was read.
     """
-    target = f"/v1/keys?prefix={quote(prefix, safe='')}&limit={PAGE_SIZE}"
     entries = KeyList()
+    entries.version = await read_pages(
+        connection, prefix, version, lambda page: entries.extend(map(entry_of, page))
+    )
+    return entries
+
+
+async def read_pages(
+    connection: ClusterConnection,
+    prefix: str,
+    version: int,
+    on_page: Callable[[list[Fields]], None],
+) -> int:
+    """Pass the keys of each page to a function, and return their version. See `list_at`."""
+    target = f"/v1/keys?prefix={quote(prefix, safe='')}&limit={PAGE_SIZE}"
     position = f"&version={version}" if version else ""
     while True:
         page = (await connection.request("GET", target + position)).value
-        entries += map(entry_of, page["keys"])
+        on_page(page["keys"])
         if page["next"] is None:
-            entries.version = page["version"]
-            return entries
+            return int(page["version"])
         position = f"&version={page['version']}&after={quote(page['next'], safe='')}"
 
 

@@ -437,7 +437,7 @@ class Store:
         assert table.order is not None
         rows = table.rows
         committed = takewhile(end.__gt__, table.order.after(start))
-        found: list[Any] = list(islice((key for key in committed if rows.get(key)), limit))
+        found: list[Any] = list(islice(filter(rows.get, committed), limit))
         others = (start, *self._reordered.get(table, ()))
         found += [key for key in others if start <= key < end and rows.get(key)]
         return sorted(dict.fromkeys(found))[:limit]

@@ -35,17 +35,17 @@ def test_download_may_outlast_request_timeout(monkeypatch: pytest.MonkeyPatch) -
 
 def outdate_lists(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
     """Let this many lists take 15 s, as during an outage, and then miss their version."""
-    original = store.list_at
+    original = store.read_pages
 
-    async def list_at(*arguments: Any) -> Any:
+    async def read_pages(*arguments: Any) -> Any:
         nonlocal count
         if (count := count - 1) < 0:
             return await original(*arguments)
         await asyncio.sleep(15)
         raise RevisionForgotten("this version is no longer kept")
 
-    monkeypatch.setattr(replica, "list_at", list_at)
-    monkeypatch.setattr(store, "list_at", list_at)
+    monkeypatch.setattr(replica, "read_pages", read_pages)
+    monkeypatch.setattr(store, "read_pages", read_pages)
 
 
 async def read_list(client: AsyncClient) -> dict[str, Any]:
@@ -86,7 +86,7 @@ def test_silence_ends_opening_within_limit(step: str, monkeypatch: pytest.Monkey
             go_silent()
         elif step == "page":
             monkeypatch.setattr(store, "PAGE_SIZE", 1)
-            monkeypatch.setattr(store, "entry_of", go_silent)
+            monkeypatch.setattr(replica, "change_of", go_silent)
         elif step == "confirmation":
             monkeypatch.setattr(KeyEvents, "_parse", only_start)
         began = world.loop.time()

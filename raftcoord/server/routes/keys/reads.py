@@ -2,9 +2,10 @@
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
+from operator import itemgetter
 from typing import Annotated
 
-from raftcoord.commands import Span
+from raftcoord.commands import KeyBounds, Span
 from raftcoord.commands.refusals import refuse
 from raftcoord.errors import PreconditionFailed, UnknownKey, UnknownVersion
 from raftcoord.machine import Machine
@@ -29,6 +30,8 @@ from raftcoord.shared.incremental import Incremental
 
 ONE_KEY = "/v1/keys/{key}"
 MAX_PREVIEW = 1_024
+SMALL_ROWS = KeyBounds.VALUE_BYTES
+"""Stored bytes of the rows that a page converts at once. A single row may take as long."""
 
 
 class _GetOptions(queries.Query):
@@ -141,7 +144,8 @@ async def list_keys(context: AppContext, request: Request, params: _List) -> Res
         rows = await context.pacer.run(_first_rows(context.machine, span, position, size + 1))
         has_more = len(rows) > size
     await request.next_turn()
-    entries, cursor = page(rows, size, lambda row: row[0], show, unshown_bytes)
+    are_small = sum(map(len, filter(None, map(itemgetter(1), rows)))) <= SMALL_ROWS
+    entries, cursor = page(rows, size, itemgetter(0), show, unshown_bytes, are_small=are_small)
     # `page` sets the cursor if it has left rows out. Rows that were never read need one too.
     if cursor is None and has_more:
         cursor = rows[-1][0]
