@@ -113,6 +113,15 @@ def test_the_index_follows_a_history_that_drops_changes(keys, monkeypatch, write
             assert len(store.change_index._blocks) <= 4
 
 
+def test_a_partial_block_starts_again_after_a_gap_of_dropped_changes(keys, monkeypatch):
+    monkeypatch.setattr(KeyBounds, "KEY_HISTORY", 150)
+    for prefix in (b"a/", b"b/"):
+        put_all(keys, prefix, 300)
+        version, before = keys.machine.key_store.version, keys.values()
+        put_all(keys, prefix + b"later/", 100)
+        assert keys.values(version) == before
+
+
 @pytest.mark.usefixtures("small_blocks")
 def test_an_indexed_change_that_was_dropped_fails_the_read(keys, monkeypatch):
     monkeypatch.setattr(KeyBounds, "KEY_HISTORY", 100)
