@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from raftcoord.client.rings.cache import Listener, RingCache, check_hash
-from raftcoord.client.rings.ranges import Range, Ranges, subtract
+from raftcoord.client.rings.ranges import Range, Ranges, subtract, unite, with_hash
 from raftcoord.client.rings.subscription import Subscription, Update
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.hashring.partitions import PartitionId, point_of
@@ -80,7 +80,7 @@ class AssignmentReader:
         algorithm = check_hash(self._cache.name, latest["hash"])
         for update in updates:
             kept = () if update["whole"] else subtract(ranges, _parsed(update["lost"]))
-            ranges = _merged(sorted([*kept, *_parsed(update["gained"])]))
+            ranges = unite(kept, with_hash(_parsed(update["gained"]), algorithm))
         self._session = latest["session"]
         self._assignment = Assignment(
             version=latest["version"],
@@ -97,15 +97,6 @@ class AssignmentReader:
 
 
 def _parsed(ranges: Iterable[dict[str, Any]]) -> list[Range]:
-    return [Range(int(one["first"], 16), int(one["last"], 16), one.get("token")) for one in ranges]
-
-
-def _merged(ranges: Iterable[Range]) -> Ranges:
-    """Join adjacent ranges that have the same token. They must be sorted."""
-    merged: list[Range] = []
-    for each in ranges:
-        if merged and (merged[-1].last + 1, merged[-1].token) == (each.first, each.token):
-            merged[-1] = Range(merged[-1].first, each.last, each.token)
-        else:
-            merged.append(each)
-    return tuple(merged)
+    return sorted(
+        Range(int(one["first"], 16), int(one["last"], 16), one.get("token")) for one in ranges
+    )

@@ -163,17 +163,22 @@ class RingCache:
         """
         if not self._is_wanted or self.is_closed:
             return  # the first lookup will load the ring
+        if self._is_current(version):
+            return
         try:
             await self.load()
             with suppress(TimeoutError):
                 async with asyncio.timeout(CATCH_UP_TIMEOUT):
                     while self._subscription.is_live and not self._includes(version):
                         await self._updated.wait()
-            # Without a connection, the snapshot may have the higher version of an earlier cluster.
-            if not (self._subscription.is_live and self._includes(version)):
+            if not self._is_current(version):
                 await self._subscription.refresh()
         except RaftcoordError as error:  # the change itself succeeded
             _log.warning("lookups in ring %s may be stale: %s", self.name, error)
+
+    def _is_current(self, version: int) -> bool:
+        # Without a connection, the snapshot may have the higher version of an earlier cluster.
+        return self._subscription.is_live and self._includes(version)
 
     def _includes(self, version: int) -> bool:
         return self.snapshot is not None and self.snapshot.version >= version

@@ -125,7 +125,7 @@ class Handover:
                 return False
             if not await self._call("on_revoked", self._callbacks.on_revoked, lost, ranges):
                 return False
-            self.held = intersect(self.held, kept)
+            self.held = subtract(self.held, lost)
             return True
 
     async def _wait_for_blocks(self) -> bool:

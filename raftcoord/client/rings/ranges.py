@@ -1,10 +1,15 @@
-"""Intervals of ring positions, and set operations on sorted sequences of them."""
+"""Intervals of ring positions, and set operations on sorted sequences of them.
+
+A member has about 128 ranges, of which a change of its ring touches one or two. The operations find
+those by bisection. The others stay the same objects, and are copied or skipped in slices.
+"""
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Mapping
-from operator import attrgetter
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import takewhile
+from operator import attrgetter, is_
 from typing import Final, NamedTuple
 
 from raftcoord.hashring import position
@@ -62,6 +67,8 @@ _TYPES: Final[Mapping[str, type[Range]]] = {
 Ranges = tuple[Range, ...]
 
 _first: Final = attrgetter("first")
+_last: Final = attrgetter("last")
+_COMPARED_AT_ONCE: Final = 128
 
 
 class RangeSet(Ranges):
@@ -76,8 +83,9 @@ class RangeSet(Ranges):
 
 
 def with_hash(ranges: Iterable[Range], algorithm: str) -> RangeSet:
-    """Return copies of sorted ranges that locate keys with the given hash algorithm."""
-    return RangeSet(map(_TYPES[algorithm]._make, ranges))
+    """Return sorted ranges as ones that locate keys with the given hash algorithm."""
+    kind = _TYPES[algorithm]
+    return RangeSet([each if type(each) is kind else kind._make(each) for each in ranges])
 
 
 def find(ranges: Ranges, point: int) -> Range | None:
@@ -86,45 +94,60 @@ def find(ranges: Ranges, point: int) -> Range | None:
     return ranges[at - 1] if at and point <= ranges[at - 1].last else None
 
 
-def subtract(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
+def subtract(ranges: Sequence[Range], others: Sequence[Range]) -> Ranges:
     """Return the parts of `ranges` not in `others` with the same token."""
-    _, mine, theirs = _split_common(ranges, others)
-    found, kept = [], _overlaps(mine, theirs)
-    piece = next(kept, None)
-    for each in mine:
-        first = each.first
-        while piece is not None and piece.first <= each.last:
-            if piece.first > first:
-                found.append(Range(first, piece.first - 1, each.token))
-            first, piece = piece.last + 1, next(kept, None)
-        if first <= each.last:
-            found.append(Range(first, each.last, each.token))
-    return tuple(found)
-
-
-def intersect(ranges: Iterable[Range], others: Iterable[Range]) -> Ranges:
-    """Return the parts that both sequences contain with the same token."""
-    common, mine, theirs = _split_common(ranges, others)
-    return tuple(sorted([*common, *_overlaps(mine, theirs)]))
-
-
-def _split_common(
-    ranges: Iterable[Range], others: Iterable[Range]
-) -> tuple[set[Range], list[Range], list[Range]]:
-    """Return the ranges that are in both, and the sorted rest of each. A change touches few."""
-    mine, theirs = set(ranges), set(others)
-    return mine & theirs, sorted(mine - theirs), sorted(theirs - mine)
-
-
-def _overlaps(mine: list[Range], theirs: list[Range]) -> Iterator[Range]:
-    """Yield the parts that both sorted lists contain with the same token."""
-    i = j = 0
-    while i < len(mine) and j < len(theirs):
-        one, other = mine[i], theirs[j]
-        first, last = max(one.first, other.first), min(one.last, other.last)
-        if first <= last and one.token == other.token:
-            yield Range(first, last, one.token)
-        if one.last < other.last:
-            i += 1
+    mine = list(ranges)
+    found: list[Range] = []
+    at = there = 0
+    while at < len(mine) and there < len(others):
+        each, other = mine[at], others[there]
+        if each is other:
+            ahead = mine[at : at + _COMPARED_AT_ONCE], others[there : there + _COMPARED_AT_ONCE]
+            common = sum(takewhile(bool, map(is_, *ahead)))
+            at += common
+            there += common
+        elif each.last < other.first:
+            untouched = bisect_left(mine, other.first, lo=at, key=_last)
+            found += mine[at:untouched]
+            at = untouched
+        elif each.first <= other.last and each.token == other.token:
+            if each.first < other.first:
+                found.append(type(each)(each.first, other.first - 1, each.token))
+            if each.last > other.last:
+                mine[at] = type(each)(other.last + 1, each.last, each.token)
+            else:
+                at += 1
+        elif each.last <= other.last:  # they overlap, but their tokens differ
+            found.append(each)
+            at += 1
         else:
-            j += 1
+            there += 1
+    return (*found, *mine[at:])
+
+
+def intersect(ranges: Sequence[Range], others: Sequence[Range]) -> Ranges:
+    """Return the parts that both sequences contain with the same token."""
+    return subtract(ranges, subtract(ranges, others))
+
+
+def unite(ranges: Sequence[Range], others: Iterable[Range]) -> Ranges:
+    """Return two disjoint sequences as one. Each of `others` joins the ranges that it continues."""
+    united: list[Range] = []
+    at = 0
+    for other in others:
+        before = bisect_left(ranges, other.first, lo=at, key=_first)
+        _extend(united, ranges[at:before])
+        _extend(united, [other])
+        at = before
+    _extend(united, ranges[at:])
+    return tuple(united)
+
+
+def _extend(ranges: list[Range], more: Sequence[Range]) -> None:
+    """Append ranges. The first joins its predecessor if they are adjacent and share their token."""
+    if ranges and more:
+        end, start = ranges[-1], more[0]
+        if end.last + 1 == start.first and end.token == start.token:
+            ranges[-1] = type(end)(end.first, start.last, end.token)
+            more = more[1:]
+    ranges += more
