@@ -9,13 +9,13 @@ import asyncio
 import math
 import os
 from abc import ABC, abstractmethod
-from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, Generic, NamedTuple, Self, TypeVar
 from urllib.parse import quote
 
 import msgspec
 
+from raftcoord.client.backlog import Backlog, Loan
 from raftcoord.client.options import Duration
 from raftcoord.client.runtime.clock import now
 from raftcoord.client.runtime.forks import check_process
@@ -83,8 +83,7 @@ class EventSource(ABC, Generic[_T]):
         self._start = start
         self._last_event_id: str | None = None
         self._process = os.getpid()
-        self._changes: deque[tuple[_T, int]] = deque()  # each with its share of a message's bytes
-        self._buffered_bytes = 0
+        self._changes: Backlog[_T] = Backlog()
         self._changed = asyncio.Event()
         self._last_message_at = 0.0
         self._closed = False
@@ -106,31 +105,32 @@ class EventSource(ABC, Generic[_T]):
             Unavailable: the watch could not be established within the retry timeout.
         """
         check_process(self._process)
+        if not self._changes:
+            await self._wait_for_change(timeout, waited=0)
+        return self._changes.pop() if self._changes else None
+
+    def take(self, is_wanted: Callable[[_T], bool] = lambda _: True) -> list[_T]:
+        """Return the changes that have already arrived, up to the first that is not wanted."""
+        return self._changes.take(is_wanted)
+
+    async def lend(self, loan: Loan[_T, Any], timeout: float, *, waited: float) -> bool:
+        """Wait like `next`, and fill a loan. Return False after `close` and the last change.
+
+        Args:
+            waited: seconds of the timeout that have already passed.
+        """
+        await self._wait_for_change(timeout, waited=waited)
+        self._changes.lend(loan)
+        return bool(self._changes) or not self._closed
+
+    async def _wait_for_change(self, timeout: float, *, waited: float) -> None:
         try:
-            async with asyncio.timeout(None if timeout == math.inf else timeout):
+            async with asyncio.timeout(None if timeout == math.inf else timeout - waited):
                 while not (self._changes or self._closed):
                     await self._wait_for_message()
         except TimeoutError:
             text = f"the watch of {self.prefix!r} has reported no change for {timeout:g} s"
             raise TimeoutError(text) from None
-        return self._pop() if self._changes else None
-
-    def take(self, is_wanted: Callable[[_T], bool] = lambda _: True) -> list[_T]:
-        """Return the changes that have already arrived, up to the first that is not wanted."""
-        changes = []
-        while self._changes and is_wanted(self._changes[0][0]):
-            changes.append(self._pop())
-        return changes
-
-    def _pop(self) -> _T:
-        change, size = self._changes.popleft()
-        self._buffered_bytes -= size
-        return change
-
-    async def put_back(self, changes: list[_T]) -> None:
-        """Undo a read whose caller was interrupted before it got the result."""
-        self._changes.extendleft((one, 0) for one in reversed(changes))
-        self._changed.set()
 
     def open_task(self) -> asyncio.Task[None] | None:
         """Return the task that listens to a node, unless the watch or its client is closed."""
@@ -217,11 +217,9 @@ class EventSource(ABC, Generic[_T]):
         kind, self._last_event_id, data = (response.value[key] for key in ("event", "id", "data"))
         self._last_message_at, self.is_connected = now(), True
         if data is not None and (changes := self._parse(kind, data)):
-            share = size_of(data) // len(changes)
-            self._changes += [(change, share) for change in changes]
-            self._buffered_bytes += share * len(changes)
+            self._changes.add(changes, size_of(data))
         self._changed.set()
-        is_full = len(self._changes) > MAX_BUFFERED or self._buffered_bytes > MAX_BUFFERED_BYTES
+        is_full = len(self._changes) > MAX_BUFFERED or self._changes.size > MAX_BUFFERED_BYTES
         if is_full and self._task is not None:
             self._task.cancel()  # `next` resumes from the last event id
 

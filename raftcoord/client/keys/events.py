@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
+from itertools import groupby
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote
 
@@ -77,3 +79,14 @@ class KeyChanges(_KeySource[Any]):
         # A node sends each commit in one message, so the rest of it has arrived.
         rest = self.take(lambda one: isinstance(one, KeyChange) and one.version == first.version)
         return [first, *rest]
+
+
+def split_commits(
+    changes: Iterator[KeyChange | RevisionForgotten],
+) -> Iterator[tuple[list[KeyChange] | RevisionForgotten, int]]:
+    """Yield the commits and the gaps in the backlog of `KeyChanges`, as the units of a `Loan`."""
+    for version, group in groupby(
+        changes, lambda one: one.version if isinstance(one, KeyChange) else one
+    ):
+        commit: list[Any] = list(group)
+        yield version if isinstance(version, RevisionForgotten) else commit, len(commit)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
+from itertools import repeat
+from time import monotonic
 from typing import Generic, Self, TypeVar
 
+from raftcoord.client.backlog import Loan
 from raftcoord.client.core import Core
 from raftcoord.client.errors import Misused
 from raftcoord.client.options import Duration
@@ -14,6 +16,7 @@ from raftcoord.client.runtime.handles import Handle
 from raftcoord.client.watches import Change, EventSource, parse_timeout
 
 T = TypeVar("T")
+U = TypeVar("U")
 
 
 class BaseWatch(Handle, Generic[T]):
@@ -23,6 +26,7 @@ class BaseWatch(Handle, Generic[T]):
         self._core = core
         self._stream = stream
         self._timeout = parse_timeout(timeout)
+        self._singles: Loan[T, T] = Loan(lambda changes: zip(changes, repeat(1)))
         self._cancel_when_dropped(stream.open_task)
 
     def _label(self) -> str:
@@ -37,22 +41,23 @@ class BaseWatch(Handle, Generic[T]):
         return self
 
     def __next__(self) -> T:
-        async def read(timeout: float) -> list[T]:
-            change = await self._stream.next(timeout)
-            return [] if change is None else [change]
+        return self._read(self._singles)
 
-        for change in self._read(read):
-            return change
+    def _read(self, loan: Loan[T, U]) -> U:
+        """Return the next unit of a loan. Raises StopIteration after `close` and the last one."""
+        background = self._core.background
+        if background.allows_shortcuts:
+            try:
+                return loan.take()
+            except IndexError:
+                pass
+        began = monotonic()
+        while background.wait(self._stream.lend(loan, self._timeout, waited=monotonic() - began)):
+            try:
+                return loan.take()
+            except IndexError:  # another thread was faster
+                pass
         raise StopIteration
-
-    def _read(self, read: Callable[[float], Awaitable[list[T]]]) -> list[T]:
-        """Take changes from the source, and put them back if this thread is interrupted."""
-
-        async def in_order() -> list[T]:
-            await asyncio.sleep(0)  # an interrupted read puts its changes back in this turn
-            return await read(self._timeout)
-
-        return self._core.background.wait(in_order(), self._stream.put_back)
 
     def close(self) -> None:
         """Stop watching and end the iteration."""
