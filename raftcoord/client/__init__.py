@@ -17,6 +17,7 @@ The implementation, from top to bottom:
 - `keeper`: the locks of blocks that outlast `close`.
 - `options`, `json_values`: option types, and the validation of options and values.
 - `keys`, `locks`, `rings`, `transactions`, `watches`: one feature each.
+- `backlog`: the unread changes of a watch.
 - `step_results`: results of steps that JSON would change, and the errors of reading them.
 - `guards`: the conditions that keys and transactions share.
 - `leases`, `session_ttls`: sessions, their TTLs and their renewal.

@@ -55,6 +55,17 @@ def test_a_change_costs_requests_only_from_members_that_lose_ranges(
         assert not ring_requests(cluster)["GET /v1/rings/{name}/ranges"]
 
 
+def test_a_current_copy_needs_no_wait(
+    cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with cluster.client() as client:
+        ring = client.ring("r")
+        version = ring.configure()
+        ring.members()
+        monkeypatch.delattr(cache, "CATCH_UP_TIMEOUT")  # so that setting its timer fails
+        client._core.background.run(ring._cache.catch_up(version))
+
+
 def test_a_client_sees_its_own_changes_while_its_watch_is_silent(
     cluster: InspectedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

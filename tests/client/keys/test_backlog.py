@@ -125,6 +125,18 @@ def test_lent_changes_hide_no_misuse(
     assert raised.value.fields["reason"] == reason
 
 
+def test_each_read_at_exit_passes_the_check_that_stops_daemon_threads(
+    client: Client, watch: KeyWatch, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    receive(watch, "abc")
+    next(watch)
+    checks = []
+    monkeypatch.setattr(Background, "_stop_daemons", lambda _: checks.append(1))
+    client._core.background.end_with_process()
+    assert next(watch).key == "b"
+    assert checks
+
+
 def test_threads_get_each_change_once_and_in_order(
     client: Client, watch: KeyWatch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
