@@ -43,7 +43,7 @@ class Loan(Generic[_T, _U]):
     ) -> None:
         self.split = split
         self.units: deque[_U | Exception] = deque()
-        self._oldest = iter(self.units.popleft, None)
+        self._oldest: Iterator[_U | Exception] = iter(self.units.popleft, None)
 
     def take(self) -> _U:
         """Remove the oldest unit in any thread, and return or raise it. IndexError means none."""
