@@ -4,5 +4,6 @@
 - `cluster_name`, `kinds`, `results`, `saga_hooks`, `saga_keys`, `slot_periods`: what clients and
   nodes must agree on.
 - `coroutines`, `incremental`: code that runs without an event loop, or in steps beside one.
+- `file_versions`: the detection of renewed certificate files.
 - `resolver`, `system`: lookups of host names, and the differences between operating systems.
 """

@@ -15,8 +15,8 @@ The lock and the transaction use the simple protocol: `GET /lock` and `POST /tra
 block and need only the standard library. They raise errors from `raftcoord.errors`; an error's
 `blame` names the cause: the caller, the state, the cluster or an unknown outcome.
 
-Internally, `retries` has the retry rules, `backoff` their timing, `server` the HTTP transport, and
-`blocks` the threads that renew locks.
+Internally, `retries` has the retry rules, `backoff` their timing, `server` the HTTP transport,
+`tls` its context for https, and `blocks` the threads that renew locks.
 """
 
 from raftcoord.simple.hashing import ConsistentHash

@@ -5,9 +5,7 @@
 import encodings.idna  # noqa: F401
 import http.client
 import json
-import os
 import secrets
-import ssl
 import time
 from collections.abc import Callable
 from datetime import timedelta
@@ -27,6 +25,7 @@ from raftcoord.shared import arguments
 from raftcoord.shared.cluster_name import OTHER_CLUSTER, ClusterName, descends_from
 from raftcoord.shared.network import retry_after
 from raftcoord.simple.backoff import PROXY, TRANSIENT
+from raftcoord.simple.tls import tls_context
 
 MAX_DURATION: Final = 86_400.0
 """Upper bound of `expire` and `timeout`, in seconds."""
@@ -69,7 +68,7 @@ class Server:
         self._url = url
         self._connection: Callable[..., http.client.HTTPConnection] = http.client.HTTPConnection
         if parts.scheme == "https":
-            self._connection = partial(http.client.HTTPSConnection, context=_tls_context())
+            self._connection = partial(http.client.HTTPSConnection, context=tls_context())
         self._host = parts.hostname
         self._port = port
         self._path = path if parts.path in ("", "/") else parts.path
@@ -175,15 +174,6 @@ class Server:
             raise OutcomeUnknown(
                 f"{self._url} gave no answer: {error!r}", reason="no-answer"
             ) from error
-
-
-def _tls_context() -> ssl.SSLContext:
-    file = os.environ.get("RAFTCOORD_CA")
-    try:
-        return ssl.create_default_context(cafile=file or None)
-    except OSError as error:
-        text = f"the CA file {file} (RAFTCOORD_CA) cannot be used: {error}"
-        raise Malformed(text, field="ca", allowed="a PEM file") from error
 
 
 def _body_of_node(response: http.client.HTTPResponse, data: bytes) -> dict[str, Any] | None:

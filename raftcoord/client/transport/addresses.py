@@ -5,13 +5,13 @@ import os
 import re
 import ssl
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 from raftcoord.client.transport.node_lists import split_nodes
 from raftcoord.errors import Malformed
 from raftcoord.shared import arguments
+from raftcoord.shared.file_versions import FileVersion, file_version
 
 PORT = 8080
 NODES = "RAFTCOORD_NODES"
@@ -197,16 +197,9 @@ class ReloadingTls:
                 _log.warning("%s; keeping the previous TLS settings", error.detail)
         return self._context
 
-    def _state(self) -> list[tuple[int, ...]]:
+    def _state(self) -> list[FileVersion]:
         """Return a fingerprint of each file that changes when the file does."""
-        states: list[tuple[int, ...]] = []
-        for file in self._files:
-            state: tuple[int, ...] = ()
-            with suppress(OSError):
-                found = os.stat(file)
-                state = (found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns)
-            states.append(state)
-        return states
+        return [file_version(file) for file in self._files]
 
 
 def peer_url(url: str, address: str) -> str:

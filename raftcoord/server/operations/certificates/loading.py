@@ -23,6 +23,7 @@ from raftcoord.server.operations.certificates.expiry import (
     expiry_problems,
 )
 from raftcoord.server.operations.health_problems import HealthProblem
+from raftcoord.shared.file_versions import FileVersion, file_version
 
 _log = logging.getLogger("raftcoord.tls")
 
@@ -151,16 +152,10 @@ class CertificateHealth:
         return [*own, *expiry_problems(self._node, self._of_callbacks)]
 
 
-def _file_versions(files: TlsConfig) -> list[tuple[int, ...]]:
+def _file_versions(files: TlsConfig) -> list[FileVersion]:
     """Return file metadata that changes whenever one of the files does."""
-    states: list[tuple[int, ...]] = []
-    for path in filter(None, (files.cert, files.key, files.ca, files.clients)):
-        state: tuple[int, ...] = ()
-        with suppress(OSError):
-            found = os.stat(path)
-            state = (found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns)
-        states.append(state)
-    return states
+    paths = (files.cert, files.key, files.ca, files.clients)
+    return [file_version(path) for path in paths if path]
 
 
 def load_contexts(files: TlsConfig) -> TlsContexts:
