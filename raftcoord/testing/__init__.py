@@ -5,6 +5,7 @@ clock. For pytest, use the fixtures `raftcoord_cluster` and `raftcoord_client`.
 
 - `cluster`: `MemoryCluster`.
 - `plugin`: the pytest fixtures and settings.
+- `plain_imports`: keeps pytest from compiling raftcoord's modules again.
 - `worker_pass`: the function of the fixture `raftcoord_work`.
 - `one_cluster`: the cluster of a whole test run.
 - `rising_tokens`: clusters whose tokens exceed those of earlier tests.

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from raftcoord.testing.plain_imports import skip_rewriting
+
 if TYPE_CHECKING:
     from raftcoord.client import Client
     from raftcoord.testing import MemoryCluster
@@ -33,6 +35,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     """Apply the settings before pytest-django or a conftest.py imports the application."""
+    skip_rewriting(early_config)
     _apply_settings(early_config)
 
 

@@ -70,7 +70,8 @@ def test_the_plugin_loads_no_server_in_runs_that_do_not_use_it(tmp_path: Path) -
     )
     args = ("-qs", "-p", "no:cacheprovider", "-p", "raftcoord.testing.plugin", str(tmp_path))
     output = python("import pytest, sys\nsys.exit(pytest.main(sys.argv[1:]))", *args)
-    loaded = ["raftcoord", "raftcoord.errors", "raftcoord.testing", "raftcoord.testing.plugin"]
+    loaded = ["raftcoord", "raftcoord.errors", "raftcoord.testing"]
+    loaded += ["raftcoord.testing.plain_imports", "raftcoord.testing.plugin"]
     assert f"loaded {loaded}" in output
 
 
