@@ -117,6 +117,8 @@ def redacted(text: str) -> str:
 
 def printable(text: str) -> str:
     """Replace each of `CONTROLS` by its Python escape, for a terminal or a log."""
+    if text.isprintable():  # much faster than the pattern, and false for each of `CONTROLS`
+        return text
     return CONTROLS.sub(lambda found: ascii(found[0])[1:-1], text)
 
 

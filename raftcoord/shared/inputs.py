@@ -5,7 +5,6 @@ This module imports only the standard library, because the local cluster uses it
 
 import json
 import re
-import tomllib
 import unicodedata
 from collections.abc import Mapping
 from decimal import Decimal, InvalidOperation
@@ -65,6 +64,8 @@ def unquoted(text: str) -> str:
 
 def parse_toml(data: bytes) -> dict[str, Any]:
     """Parse the content of a TOML file. Raises ValueError, which names the line."""
+    import tomllib  # most commands read no TOML
+
     text = re.sub(r"\r\n?", "\n", decode(data))
     try:
         return tomllib.loads(text)

@@ -5,6 +5,7 @@ import subprocess
 import sys
 
 import click
+import pytest
 
 import raftcoord.local
 from raftcoord.cli import COMMANDS, main
@@ -14,8 +15,10 @@ from tests.project.runner import ROOT
 PROGRAM = """
 import sys
 from raftcoord.cli import main
-main(standalone_mode=False)
-print(*sys.modules)
+try:
+    main(standalone_mode=False)
+finally:  # `lock run` exits
+    print(*sys.modules)
 """
 
 
@@ -57,6 +60,16 @@ def test_status_and_the_client_package_import_no_large_library() -> None:
         found = imported_by("status", "--nodes", cluster.address)
     assert "raftcoord.client" in found
     assert not found & {"aiohttp", "yarl", "rich.console", "raftcoord.server", "raftcoord.commands"}
+
+
+@pytest.mark.parametrize("line", ["key get a", "lock run a -- true"])
+def test_short_commands_import_only_the_client(line: str) -> None:
+    with MemoryCluster() as cluster, cluster.client() as client:
+        client.keys.put("a", 1)
+        found = imported_by("--nodes", cluster.address, *line.split())
+    packages = {name.split(".")[1] for name in found if name.startswith("raftcoord.")}
+    assert packages - {"local"} == {"cli", "client", "errors", "hashring", "shared"}
+    assert not found & {"aiohttp.web", "rich.console", "tomllib"}
 
 
 def test_help_lists_each_command_with_its_own_summary() -> None:

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from unittest.mock import Mock
 
+import click
 import pytest
 from click.testing import CliRunner, _NamedTextIOWrapper
 
@@ -225,3 +226,10 @@ def test_show_does_not_call_a_result_too_large_that_was_not_json(cli: Cli) -> No
     with cli.here.client() as client:
         run = order.run(client)
     assert "result could not be stored" in lines(cli.run("tx", "show", str(run.id)))
+
+
+def test_the_list_is_written_at_once(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(click, "echo", echo := Mock())
+    cli.run("tx", "ls")
+    (table,) = [call.args[0] for call in echo.call_args_list if not call.kwargs.get("err")]
+    assert len(table.splitlines()) > 2

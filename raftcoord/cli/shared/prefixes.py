@@ -4,17 +4,19 @@ A node rejects a list or watch that covers more than the caller may read, so tha
 mistakes a part for the whole. A person at the command line gets that part, and is told so.
 """
 
+from __future__ import annotations
+
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from raftcoord.cli.shared.common import get, pages, warn
 from raftcoord.client import Client
-from raftcoord.commands import Verb
-from raftcoord.commands.access import VERBS
-from raftcoord.commands.transaction_access import DTM_KEY_PREFIX
 from raftcoord.errors import Forbidden
+
+if TYPE_CHECKING:
+    from raftcoord.commands import Verb
 
 _MAX_SHOWN = 5
 
@@ -25,6 +27,10 @@ def readable_prefixes(client: Client, kind: str, verb: Verb = "read") -> list[st
     Args:
         verb: only those for which the caller also has this verb.
     """
+    # `key get` and `lock run` import this module too, and need none of the log's commands.
+    from raftcoord.commands.access import VERBS
+    from raftcoord.commands.transaction_access import DTM_KEY_PREFIX
+
     verbs = VERBS[VERBS.index(verb) :]
     rules = [rule for rule in get(client, "/v1/access")["rules"] if rule["verb"] in verbs]
     prefixes = [rule.get("prefix", "") for rule in rules if rule["kind"] in (kind, "*")]

@@ -209,13 +209,16 @@ def _print_table(rows: list[dict[str, object]]) -> None:
     lines = [titles or ["id", "state"]]
     lines += [[printable(str(row[title] or "-")) for title in titles] for row in rows]
     widths = [min(max(map(cell_len, column)), MAX_PADDED) for column in zip(*lines, strict=True)]
-    room = shutil.get_terminal_size().columns if sys.stdout.isatty() else sys.maxsize
+    room = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     split = titles.index("detail") if "detail" in titles else len(widths) - 1
+    texts = []
     for line in lines:
         cells = [cell + " " * (widths[at] - cell_len(cell)) for at, cell in enumerate(line)]
-        if cell_len(text := "  ".join(cells).rstrip()) > room:
+        text = "  ".join(cells).rstrip()
+        if room is not None and cell_len(text) > room:
             text = f"{'  '.join(cells[:split]).rstrip()}\n    {'  '.join(cells[split:]).rstrip()}"
-        click.echo(text)
+        texts.append(text)
+    click.echo("\n".join(texts))  # each call flushes
 
 
 def _summary(record: Record) -> dict[str, object]:

@@ -2,11 +2,13 @@
 
 import json
 import logging
+import sys
 from pathlib import Path
 
 import pytest
 
 from raftcoord.commands import AcquireLock, Envelope
+from raftcoord.errors import CONTROLS, printable
 from raftcoord.machine.machine import Applied
 from raftcoord.server.config.logs import configure
 from raftcoord.server.operations.audit.file import AuditFile
@@ -33,3 +35,8 @@ def test_a_log_record_is_printable(capsys: pytest.CaptureFixture[str], monkeypat
     lines = capsys.readouterr().err.split("\n")
     assert all(line.isprintable() for line in lines)
     assert lines[1] == "  forged"
+
+
+def test_every_control_character_is_escaped() -> None:
+    controls = CONTROLS.findall("".join(map(chr, range(sys.maxunicode + 1))))
+    assert [one for one in controls if printable(one) == one] == []
