@@ -1,6 +1,7 @@
 """`raftcoord key export` and `raftcoord key import`."""
 
 import errno
+import itertools
 import json
 import os
 import stat
@@ -157,18 +158,46 @@ def test_export_warns_of_names_that_import_rejects(shell: Shell) -> None:
     assert r"will reject 1 key ('a\nb')" in shell("key", "export").stderr
 
 
+def test_export_rounds_no_number_inside_an_etcd_clients_json(shell: Shell) -> None:
+    exact = b'{"eur":12345678901.123456789}'
+    put_by_etcd(shell, b"exact", exact)
+    put_by_etcd(shell, b"spaced", b'{"a": [1.50, 1e-05]}')
+    done = shell("key", "export")
+    assert "1 key ('exact') as bytes" in done.stderr
+    shell.client.keys.delete_prefix("", all_keys=True)
+    load(shell, done.stdout)
+    assert stored(shell) == {"exact": exact, "spaced": {"a": [1.5, 0.00001]}}
+
+
+def test_the_bytes_that_an_etcd_client_has_stored_are_no_conflict(shell: Shell) -> None:
+    values = {"port": b"8080", "pool": b'{"size": 5}', "host": b"db1"}
+    for key, value in values.items():
+        put_by_etcd(shell, key.encode(), value)
+    text = json.dumps([consul(key, value) for key, value in values.items()])
+    assert counts(shell, text) == counts(shell, text, "--overwrite") == {"unchanged": 3}
+    assert stored(shell) == {"port": 8080, "pool": {"size": 5}, "host": b"db1"}
+
+
+def test_export_warns_of_names_that_it_omits(shell: Shell) -> None:
+    put_by_etcd(shell, b"a", b"x")
+    put_by_etcd(shell, b"b\xff", b"x")
+    assert "not UTF-8" in shell("key", "export").stderr
+    assert "not UTF-8" not in shell("key", "export", "a").stderr
+
+
 def test_export_has_one_version_despite_writes(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    put_by_etcd(shell, b"release", b"1.10")
+    each_response, writes = exporting.each_response, itertools.count()
 
-    def write_first(*arguments: Any) -> dict[str, bytes]:
-        put_by_etcd(shell, b"release", b"1.20")
-        return lookups.respelled(*arguments)
+    def write_first(*arguments: Any, **query: str) -> Iterator[dict[str, Any]]:
+        shell.client.keys.commit(dict.fromkeys("abc", next(writes)))
+        return each_response(*arguments, **query, limit="1")
 
-    monkeypatch.setattr(exporting, "respelled", write_first)
+    monkeypatch.setattr(exporting, "each_response", write_first)
     entries = json.loads(shell("key", "export").stdout)["keys"]
-    assert entries == [{"key": "release", "data": b64encode(b"1.10").decode()}]
+    assert entries == [{"key": key, "value": 0} for key in "abc"]
+    assert next(writes) > 1
 
 
 def test_empty_results_import_nothing(shell: Shell) -> None:

@@ -14,7 +14,7 @@ import click
 
 from raftcoord.cli.keys import batches
 from raftcoord.cli.keys.batches import Put
-from raftcoord.cli.keys.lookups import find, respelled
+from raftcoord.cli.keys.lookups import find
 from raftcoord.cli.keys.records import Record, counted, named
 from raftcoord.cli.shared.common import warn
 from raftcoord.cli.shared.prefixes import readable_prefixes
@@ -129,17 +129,18 @@ class Import:
         return [put for put in puts if self._outcomes[put.record.key] in _WRITES]
 
     def _existing(self, records: dict[str, Record]) -> Iterator[KeyEntry]:
-        """Yield the entries of the keys that exist, with values as `key export` has them."""
+        """Yield the entries of the keys that exist, as bytes where the file has bytes."""
         # A node rejects a list that reaches beyond one rule.
         by_rule: defaultdict[str, list[str]] = defaultdict(list)
         for key in records:
             by_rule[next(filter(key.startswith, self._writable))].append(key)
         for names in by_rule.values():
-            entries = list(map(entry_of, find(self._client, names)))
-            binary = [entry for entry in entries if isinstance(records[entry.key].value, bytes)]
-            texts = respelled(self._client, binary)
-            for entry in entries:
-                yield entry._replace(value=texts[entry.key]) if entry.key in texts else entry
+            for fields in find(self._client, names):
+                entry = entry_of(fields)
+                # etcd's protocol has stored the same bytes as JSON if they parse.
+                if "text" in fields and isinstance(records[entry.key].value, bytes):
+                    entry = entry._replace(value=fields["text"].encode())
+                yield entry
 
 
 def _has_lifetime_of(record: Record, entry: KeyEntry) -> bool:

@@ -42,7 +42,7 @@ class BaseAsyncWatch(Handle, Generic[T]):
         return change
 
     async def close(self) -> None:
-        """Stop watching and end the iteration."""
+        """Stop watching. The iteration ends after the changes that have already arrived."""
         await self._stream.close()
 
     async def __aenter__(self) -> Self:

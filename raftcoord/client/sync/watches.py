@@ -60,7 +60,7 @@ class BaseWatch(Handle, Generic[T]):
         raise StopIteration
 
     def close(self) -> None:
-        """Stop watching and end the iteration."""
+        """Stop watching. The iteration ends after the changes that have already arrived."""
         with suppress(Misused):  # the client is closed, or the watch belongs to the parent
             self._core.background.run(self._stream.close())
 

@@ -40,12 +40,15 @@ class Keys(TypedDict):
             from it.
         folders: with `delimiter`, the prefixes that stand for the keys below them. Each ends with
             the delimiter.
+        omits_names: without `delimiter`, present if the list has left out keys whose names are not
+            UTF-8, which only etcd's protocol allows.
     """
 
     keys: list[KeyEntry]
     version: int
     next: Next[str]
     folders: NotRequired[list[str]]
+    omits_names: NotRequired[bool]
 
 
 class KeyWritten(TypedDict):

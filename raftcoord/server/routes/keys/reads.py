@@ -1,7 +1,6 @@
 """Reads of one key, and lists by prefix."""
 
-from collections.abc import Iterator, Sequence
-from itertools import islice
+from collections.abc import Sequence
 from operator import itemgetter
 from typing import Annotated
 
@@ -84,12 +83,14 @@ class _ListOptions(queries.Query):
             which count towards `limit`. Default: none.
         preview: return the `size` of each value and a `preview` of at most this many bytes, instead
             of the value. Default: none.
+        text: `true` adds `text` to each key whose value is JSON. Default: false.
     """
 
     version: Annotated[int | None, queries.integer(1)] = None
     values: Annotated[bool, queries.SWITCH] = True
     delimiter: Annotated[str, queries.PREFIX] = ""
     preview: Annotated[int | None, queries.integer(1, MAX_PREVIEW)] = None
+    text: Annotated[bool, queries.SWITCH] = False
 
 
 class _List(ListQuery, _ListOptions):
@@ -127,6 +128,8 @@ async def list_keys(context: AppContext, request: Request, params: _List) -> Res
         shown = view(context, name, entry, values=values)
         if params.preview and (text := preview(entry.value, params.preview)) is not None:
             shown["preview"] = text
+        if params.text and entry.is_json:
+            shown["text"] = entry.value.decode()
         return shown
 
     def unshown_bytes(row: Row) -> int:
@@ -135,13 +138,15 @@ async def list_keys(context: AppContext, request: Request, params: _List) -> Res
     result = await read_paced(context, request, params, locate)
     version, position = result.value
     rows: Sequence[Row]
+    omits_names = False
     if params.delimiter:
         folder = Folder(params.prefix, params.delimiter)
         work = folder.rows(context.machine, params.after, position, size)
         rows, has_more = await context.pacer.run(work)
     else:
         # One row more than the page holds shows whether another page follows.
-        rows = await context.pacer.run(_first_rows(context.machine, span, position, size + 1))
+        first = _first_rows(context.machine, span, position, size + 1)
+        rows, omits_names = await context.pacer.run(first)
         has_more = len(rows) > size
     await request.next_turn()
     are_small = sum(map(len, filter(None, map(itemgetter(1), rows)))) <= SMALL_ROWS
@@ -150,6 +155,8 @@ async def list_keys(context: AppContext, request: Request, params: _List) -> Res
     if cursor is None and has_more:
         cursor = rows[-1][0]
     body: schemas.Keys = {"keys": entries, "version": version, "next": cursor}
+    if omits_names:
+        body["omits_names"] = True
     if params.delimiter:
         body["keys"] = [entry for entry in entries if not isinstance(entry, str)]
         body["folders"] = [entry for entry in entries if isinstance(entry, str)]
@@ -158,23 +165,23 @@ async def list_keys(context: AppContext, request: Request, params: _List) -> Res
 
 def _first_rows(
     machine: Machine, span: Span, position: int, count: int
-) -> Incremental[list[tuple[str, Packed]]]:
-    """Return the first keys of a span that are text, as they were at a position."""
+) -> Incremental[tuple[list[tuple[str, Packed]], bool]]:
+    """Return the first keys of a span that are text at a position, and whether it met others."""
     rows: list[tuple[str, Packed]] = []
     rest: Span | None = span
-    enough = count
+    enough, has_others = count, False
     while rest is not None and len(rows) < count:
         found = yield from read_span(machine, rest, position, enough)
-        rows += islice(_text_rows(found.keys, found.rows), count - len(rows))
+        for key in found.keys:
+            if len(rows) == count:
+                break
+            if (text := as_text(key)) is None:
+                has_others = True
+            else:
+                rows.append((text, found.rows[key]))
         rest = found.rest
         enough *= 4  # some keys were newer than the position, or not text, and many may follow
-    return rows
-
-
-def _text_rows(keys: list[bytes], rows: dict[bytes, Packed]) -> Iterator[tuple[str, Packed]]:
-    for key in keys:
-        if (text := as_text(key)) is not None:
-            yield text, rows[key]
+    return rows, has_others
 
 
 ROUTES = (
