@@ -43,13 +43,17 @@ class Loan(Generic[_T, _U]):
     ) -> None:
         self.split = split
         self.units: deque[_U | Exception] = deque()
+        self._oldest: Iterator[_U | Exception] = iter(self.units.popleft, None)
 
     def take(self) -> _U:
         """Remove the oldest unit in any thread, and return or raise it. IndexError means none."""
-        unit = self.units.popleft()
-        if isinstance(unit, Exception):
-            raise copy(unit)  # the backlog still has it, and would keep the traceback alive
-        return unit
+        # A signal handler may raise after any call, and would lose the result of `popleft()`.
+        # Between a step of a loop and its body, it does not run.
+        for unit in self._oldest:
+            if isinstance(unit, Exception):
+                raise copy(unit)  # the backlog still has it, and would keep the traceback alive
+            return unit
+        raise AssertionError("a unit is never None")
 
 
 class Backlog(Generic[_T]):
