@@ -57,7 +57,9 @@ def read_span(machine: HasKeys, span: Span, position: int, enough: int = ALL) ->
         rest = Span(next(reversed(part)) + b"\0", span.end) if len(part) == limit else None
     if position < machine.key_store.history.end:
         covered = span if rest is None else Span(span.start, rest.start)
-        changed, end = yield from _first_changes(machine, covered, position, enough)
+        # A search that stops early is repeated for the rest, so it must not stop after a few keys.
+        restored = max(enough, ROWS_PER_YIELD)
+        changed, end = yield from _first_changes(machine, covered, position, restored)
         if end != covered.end:
             rows = {key: packed for key, packed in rows.items() if key < end}
             rest = Span(end, span.end)

@@ -70,6 +70,7 @@ def test_all_pages_together_decode_a_change_of_another_prefix_once(keys, monkeyp
 
 
 def test_a_page_does_not_restore_the_deleted_keys_of_all_later_pages(keys, monkeypatch):
+    monkeypatch.setattr(reads, "ROWS_PER_YIELD", 50)
     put_all(keys, b"jobs/", 2_000)
     position, before = keys.machine.key_store.history.end, keys.values()
     keys.commit(delete(b"jobs/"))
@@ -78,6 +79,14 @@ def test_a_page_does_not_restore_the_deleted_keys_of_all_later_pages(keys, monke
     assert max(map(len, listed)) <= 100
     assert [row for page in listed for row in page.items()] == list(before.items())
     assert max(counts.values()) == 2, "once for the index, and once for its entry"
+
+
+def test_small_reads_of_deleted_keys_share_their_searches(keys):
+    """A list of folders seeks each with a small read, and a search passes all later changes."""
+    put_all(keys, b"jobs/", 3_000)
+    position = keys.machine.key_store.history.end
+    keys.commit(delete(b"jobs/"))
+    assert len(list(pages(keys, JOBS, position, 32))) <= 3
 
 
 def test_a_page_decodes_only_the_first_change_of_a_busy_key(keys, monkeypatch):
