@@ -15,6 +15,7 @@ connection, which has no savepoint: the block may commit such a session.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -323,13 +324,15 @@ def wrappers_of(databases: Collection[Driver]) -> list[Any]:
 
 def _uses(session: Any, drivers: Collection[object]) -> bool:
     """Return whether a session, possibly of another thread, uses one of these connections."""
-    return any(
-        _is_on(bind, drivers) for bind in (session.bind, *alchemy_private.acquired_by(session))
-    )
+    for connection in alchemy_private.acquired_by(session):
+        if alchemy_private.driver_connection(connection) in drivers:
+            return True
+    return _is_on(session.bind, drivers)
 
 
 def _is_on(bind: Any, drivers: Collection[object]) -> bool:
-    is_connection = isinstance(bind, import_module("sqlalchemy.engine").Connection)
+    # Not import_module, which is slow for a call per session. A session implies this module.
+    is_connection = isinstance(bind, sys.modules["sqlalchemy.engine"].Connection)
     return is_connection and alchemy_private.driver_connection(bind) in drivers
 
 
