@@ -9,11 +9,12 @@ from __future__ import annotations
 import json
 import math
 import time
-from typing import Final
+from typing import Any, Final, LiteralString
 
 from raftcoord.client import Client
 from raftcoord.contrib.postgres.preparing import Preparing
 from raftcoord.contrib.postgres.schema import DURABLE
+from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.cursor import Cursor, Moment
 from raftcoord.contrib.sql.delivery import REJECTIONS, reason
 from raftcoord.contrib.sql.operations import records
@@ -49,17 +50,23 @@ def has_table(db: Preparing, table: str, *, right: str = "delete") -> bool:
     return db.query_alone(query, f"raftcoord.{table}", right) == [(True,)]
 
 
-def now_if_used(db: Preparing, table: str) -> Moment | None:
+def look(db: Preparing, query: LiteralString) -> tuple[Any, ...]:
+    """Return the only row of a read that a relay repeats ten times a second."""
+    with db.explain_stall("A read of the outbox"):
+        return complete(db.read_alone(query))
+
+
+def now_if_used(db: Preparing, table: LiteralString) -> Moment | None:
     """Return the database's state, or None if the table is missing or has no pages.
 
     Such a table needs no rights: SETUP also creates it if it is not used.
     """
     query = (
-        "select date_part('epoch', now()), txid_current_snapshot()::text"
-        " where pg_relation_size(to_regclass(%s)) > 0"
+        "select date_part('epoch', now()), txid_current_snapshot()::text,"
+        f" pg_relation_size(to_regclass('raftcoord.{table}')) > 0"
     )
-    rows = db.query_alone(query, f"raftcoord.{table}")
-    return Moment(*rows[0]) if rows else None
+    now, version, is_used = look(db, query)
+    return Moment(now, version) if is_used else None
 
 
 def deliver(

@@ -177,6 +177,24 @@ def test_a_backlog_in_one_order_is_read_in_batches_and_then_left_alone(
 
 
 @pytest.mark.parametrize("analyze", [False, True])
+def test_check_for_due_rows_reads_at_most_one(db: Connection, analyze: bool) -> None:
+    db.execute(
+        "insert into raftcoord.queue (key, name, kind, arguments, due)"
+        f" select n, n, 'run', '{{}}', to_timestamp(n) from generate_series(1, {ROWS}) n"
+    )
+    if analyze:
+        db.execute("analyze raftcoord.queue")
+    plans = record_plans(db)
+    spans = (0, ROWS), (ROWS, ROWS), (1.25, 1.75), (ROWS + 1, 2 * ROWS)
+    assert Psycopg(db).records().may_have_rows(spans) == (True, True, False, False)
+    assert [
+        scan["Actual Rows"] + scan.get("Rows Removed by Filter", 0)
+        for plan in plans
+        for scan in scans(plan["Plan"])
+    ] == [1, 1, 0, 0]
+
+
+@pytest.mark.parametrize("analyze", [False, True])
 def test_held_rows_are_moved_in_batches_and_then_left_alone(
     db: Connection, raftcoord_client: Client, monkeypatch: pytest.MonkeyPatch, analyze: bool
 ) -> None:
