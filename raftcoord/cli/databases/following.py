@@ -17,7 +17,12 @@ FOLLOW_EVERY: Final = 5.0
 RECONNECT: Final = 1.0
 """Seconds from the end of a connection to the next attempt."""
 POLL: Final = 0.1
-"""Seconds between reads of the outbox. A sender that executes NOTIFY cannot be prepared."""
+"""Most seconds between reads of the outbox. A sender that executes NOTIFY cannot be prepared."""
+PAUSE_PER_ROW: Final = 0.01
+"""Seconds of the first pause, for each row that was passed on since the pause before. A sender that
+waits for its saga adds the next one soon, whereas the rows of many senders cost less in groups."""
+PAUSE_GROWTH: Final = 1.5
+"""Factor for each further pause. A lone row then causes four more reads than `POLL` alone would."""
 DELIVERY: Final = 1.0
 """Seconds after which a delivery ends, so that a backlog delays no recovery."""
 
@@ -33,6 +38,25 @@ class Findings(NamedTuple):
     parts: list[Part]
     reasons: Mapping[str, str]
     refusal: Misused | None = None
+
+
+class _Pauses:
+    """The pauses between reads of the outbox, which are shorter just after a few rows."""
+
+    def __init__(self) -> None:
+        self._seconds = POLL
+        self._rows = 0
+
+    def note(self, rows: int) -> None:
+        """Count the rows that a delivery has passed on."""
+        self._rows += rows
+
+    def sleep(self) -> None:
+        """Wait until the next read."""
+        wanted = self._rows * PAUSE_PER_ROW if self._rows else self._seconds * PAUSE_GROWTH
+        self._seconds = min(wanted, POLL)
+        self._rows = 0
+        time.sleep(self._seconds)
 
 
 def follow(
@@ -53,6 +77,7 @@ def follow(
     from raftcoord.contrib.sql import recovery
 
     jobs = recovery.Recovery(client, connection, prefix, limit=DELIVERY)
+    pauses = _Pauses()
     while True:
         found = jobs.run(POLL)  # a slow receiver must delay no others
         new = [part for part in found if part not in reported]
@@ -64,9 +89,10 @@ def follow(
             if database.is_replaced():
                 return
             sent = jobs.deliver(POLL)
+            pauses.note(len(sent))
             yield Findings(sent, {})
             # Also after a delivery, or steady traffic would keep every old row.
             if not jobs.clean_up() and not sent:
-                time.sleep(POLL)
+                pauses.sleep()
         if jobs.refusal is not None:
             return  # only a new connection gets a privilege that was granted meanwhile

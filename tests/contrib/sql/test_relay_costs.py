@@ -84,6 +84,35 @@ def test_following_relay_recovers_between_the_batches_of_a_backlog(backlog, monk
     assert [len(next(recoveries).parts) for _ in range(4)] == [2, 2, 1, 0]
 
 
+@on("sqlite")
+@pytest.mark.usefixtures("_accepting")
+@pytest.mark.parametrize(
+    ("rows", "milliseconds"),
+    [(1, [10, 15, 22, 33, 50, 75, 100, 100]), (4, [40, 60, 90, 100]), (12, [100, 100])],
+)
+def test_following_relay_reads_sooner_after_a_few_rows(backlog, monkeypatch, rows, milliseconds):
+    pauses = []
+    clock = SimpleNamespace(monotonic=lambda: 0.0, sleep=pauses.append)
+    monkeypatch.setattr(following, "time", clock)
+    database = Mock(is_replaced=lambda: False)
+    results = following.follow(
+        backlog.client, database, backlog.db, prefix="", every=1, reported=set()
+    )
+    sql.setup(backlog.db)
+    while len(pauses) < 2:
+        next(results)
+    assert pauses == [following.POLL] * 2
+    for _ in range(2):
+        for _ in range(rows):
+            add(backlog, backlog.db, "message")
+        backlog.db.commit()
+        assert len(next(results).parts) == rows
+        pauses.clear()
+        while len(pauses) < len(milliseconds):
+            next(results)
+        assert [1000 * pause for pause in pauses] == pytest.approx(milliseconds, abs=1)
+
+
 @pytest.mark.usefixtures("_accepting")
 @pytest.mark.parametrize("kind", ["run", "message"])
 def test_row_that_commits_late_is_found(backlog, clock, monkeypatch, kind):
@@ -113,11 +142,12 @@ def test_look_beside_an_old_snapshot_skips_the_delivered_rows(backlog, clock):
     relay = recovery.Recovery(backlog.client, backlog.db)
     relay.deliver(0)
     relay._records.claim = claim = Mock(wraps=relay._records.claim)
+    relay._records.may_have_rows = read = Mock(wraps=relay._records.may_have_rows)
     relay._records.first_between = survey = Mock(wraps=relay._records.first_between)
     database.do("create table other (n int)")
     relay.deliver(0)
-    low, high, _ = claim.call_args.args
-    assert (high - low < 1_800, survey.call_count) == (True, 0)
+    spans = [*read.call_args.args[0], *(call.args[:2] for call in claim.call_args_list)]
+    assert (max(high - low for low, high in spans) < 1_800, survey.call_count) == (True, 0)
     clock.now += cursor.MIN_PAUSE
     relay.deliver(0)
     assert (claim.call_args.args[0], survey.call_count) == (records.HELD_BELOW, 1)
