@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -12,7 +11,7 @@ from unittest.mock import Mock
 import psycopg
 import pytest
 
-from raftcoord.client import Client, Message
+from raftcoord.client import Client, Message, Misused
 from raftcoord.contrib import postgres, sql, stalls
 from raftcoord.contrib.postgres.branches import Branch
 from raftcoord.testing import MemoryCluster
@@ -192,8 +191,11 @@ def test_recovery_in_a_shared_pool_logs_why_it_is_locked_out(
 def test_a_commit_needs_no_thread_for_its_warning(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(threading.Timer, "start", Mock(side_effect=RuntimeError))
+    start = Mock(side_effect=Misused("no thread", reason="no-thread"))
+    monkeypatch.setattr(stalls, "threads", Mock(start=start))
+    monkeypatch.setattr(stalls, "_timers_of", lambda process: stalls._Timers())
     assert shop.transaction("directly") == []
+    assert start.called
     shop.assert_all_have_sold()
 
 
