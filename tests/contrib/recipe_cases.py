@@ -114,12 +114,12 @@ class Interruption:
             self._grant = self._grant or grant
             real_track(lock, grant, **options)
 
-        async def store(db, *arguments):
+        async def store(db, *arguments, **options):
             if db.is_async:
                 await self._async_reach("before the fence")
             else:
                 self._reach("before the fence")
-            await real_store(db, *arguments)
+            await real_store(db, *arguments, **options)
 
         def committing(real):
             def commit(*arguments):

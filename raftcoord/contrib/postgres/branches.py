@@ -47,6 +47,7 @@ class Branch(parts.Branch):
         self._expires_in = expires_in
         self._is_on_connection = False
         self._may_be_prepared = False
+        self._may_hide_warnings = True
         self._users = "", ""
 
     async def begin(self, deadline: float) -> None:
@@ -86,7 +87,7 @@ class Branch(parts.Branch):
             self._may_be_prepared = True
             try:
                 with self._db.replicated():
-                    await self._db.prepare_part(self.gid)
+                    self._may_hide_warnings = await self._db.prepare_part(self.gid)
             except Exception as error:
                 if sqlstate(error) == _FEATURE_NOT_SUPPORTED:
                     text = (
@@ -156,7 +157,7 @@ class Branch(parts.Branch):
         await self._leave()
         async with self._db.closing_if_cancelled():
             if decision == "commit":
-                await commit(self._db, self.gid)
+                await commit(self._db, self.gid, may_hide_warnings=self._may_hide_warnings)
             elif self._may_be_prepared:
                 await roll_back(self._db, self.gid)
 
@@ -165,8 +166,11 @@ class Branch(parts.Branch):
             await self._db.disconnect()
 
 
-async def commit(db: Preparing, gid: str) -> None:
+async def commit(db: Preparing, gid: str, *, may_hide_warnings: bool = True) -> None:
     """Commit a prepared part, or do nothing if it has been committed.
+
+    Args:
+        may_hide_warnings: the result of `Preparing.prepare_part`, if this connection has prepared.
 
     Raises:
         Damaged: it is neither prepared nor committed.
@@ -189,7 +193,7 @@ async def commit(db: Preparing, gid: str) -> None:
     else:
         # COMMIT PREPARED runs outside a transaction, so SET LOCAL cannot enable its warning. Behind
         # PgBouncer, SET would reach another server connection.
-        if await db.read_alone("show client_min_messages") == ("error",):
+        if may_hide_warnings and await db.read_alone("show client_min_messages") == ("error",):
             await await_standbys(db)
 
 

@@ -59,8 +59,13 @@ class Preparing(Postgres):
         """Begin a part's transaction, with the connection's isolation level."""
 
     @abstractmethod
-    async def prepare_part(self, gid: str) -> None:
-        """Execute PREPARE TRANSACTION. Raise if the server rolls back instead."""
+    async def prepare_part(self, gid: str) -> bool:
+        """Execute PREPARE TRANSACTION. Raise if the server rolls back instead.
+
+        Return whether `client_min_messages` is then `error`, in the same round trip. Any earlier, a
+        SET LOCAL could mask the session's value, which COMMIT PREPARED will have. The read must
+        take no serializable snapshot, because a deferrable one would wait for this very part.
+        """
 
     @abstractmethod
     async def leave_part(self) -> None:

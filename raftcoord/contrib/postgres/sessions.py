@@ -40,12 +40,14 @@ REPLICATION_WAIT: Final = "SyncRepWaitForLSN"
 
 # An unchanged token is written too. Above read committed, a successor whose snapshot predates this
 # commit then fails to serialize, instead of reading old rows. The commit must be durable: if a
-# crash lost a reader's token, the former holder could write again.
+# crash lost a reader's token, the former holder could write again. With a stale token, the
+# statement waits for the row and locks it too, but returns nothing.
 _STORE_TOKEN: Final = f"""
-insert into raftcoord.fences (kind, name, token) values (%s, %s, %s)
-on conflict (kind, name) do update set token = greatest(fences.token, excluded.token), at = now()
-returning token, {schema.DURABLE}
+insert into raftcoord.fences (kind, name, token) values (%s, %s, %d)
+on conflict (kind, name) do update set token = excluded.token, at = now()
+where fences.token <= excluded.token returning {schema.DURABLE}
 """
+_HIGHEST_TOKEN: Final = "select token from raftcoord.fences where kind = %s and name = %s"
 # Frees the rows at once, and prevents a commit if the caller catches GuardFailed too early.
 # For a role without PL/pgSQL it fails with another error, which has the same effect.
 _ABORT: Final = "do $$ begin raise 'raftcoord: the fencing token is stale'; end $$"
@@ -89,6 +91,11 @@ _MARK_ROUND: Final = "set_config('raftcoord.round', 'open', true)"
 _IS_ROUND_OPEN: Final = "select 1 where current_setting('raftcoord.round', true) = 'open'"
 
 
+def literal(text: str) -> str:
+    """Return a text as SQL, whatever the setting `standard_conforming_strings` is."""
+    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
 class Postgres(Driver):
     """A connection to PostgreSQL. Each feature creates its tables in the caller's transaction."""
 
@@ -97,13 +104,19 @@ class Postgres(Driver):
     now = "date_part('epoch', clock_timestamp())"
     for_update = "for update"
     skip_locked = "for update skip locked"
+    _may_lack_fences = False
+    """A round owns its transaction, so it looks for the table only after it has missed it."""
 
     @abstractmethod
     async def run(self, query: LiteralString, *values: object) -> Rows:
         """Execute a statement with `%s` for each value. Without values, rows may be omitted."""
 
     async def has_rows(self, query: LiteralString) -> bool:
-        """Execute a SELECT without values in one round trip, and return whether it has rows."""
+        """Execute statements without values in one round trip. Return whether the last has rows.
+
+        The server analyzes each statement and starts its `statement_timeout` only after the
+        previous one has ended, and skips the rest after an error.
+        """
         return bool(await self.run(query))
 
     @abstractmethod
@@ -194,13 +207,21 @@ class Postgres(Driver):
             for each in fences:
                 await self._store_token(each)
 
-    async def _store_token(self, fence: Fence, statement: LiteralString = _STORE_TOKEN) -> None:
+    async def _store_token(self, fence: Fence, before: str = "", after: str = "") -> None:
+        """Lock a fence's row and store its token, or abort and raise `Fence.stale`.
+
+        Args:
+            before: SQL statement, with its semicolon, to execute first in the same round trip.
+            after: SQL that continues the expression which is evaluated once the token is stored.
+        """
         name = fence.name.encode("unicode_escape").decode()  # ASCII fits every encoding
-        ((highest, _),) = await self.run(statement, fence.kind, name, fence.token)
-        if highest > fence.token:
-            with suppress(Exception):
-                await self.run(_ABORT)
-            raise fence.stale(highest, "raftcoord.fences")
+        store = _STORE_TOKEN % (literal(fence.kind), literal(name), fence.token)
+        if await self.has_rows(f"{before}{store}{after}"):
+            return
+        ((highest,),) = await self.run(_HIGHEST_TOKEN, fence.kind, name)
+        with suppress(Exception):
+            await self.run(_ABORT)
+        raise fence.stale(highest, "raftcoord.fences")
 
     async def add(self, row: Outgoing) -> None:
         # `raftcoord.outbox` has no column for a kind, an order or options.
@@ -287,24 +308,26 @@ class Postgres(Driver):
         await self.run(_RECORD_STEP, *barrier, state, result)
 
     async def begin_round(self, fences: Sequence[Fence], timeout: float, *, writes: bool) -> bool:
-        settings = f"select {timeouts.limit_round(timeout)} || {_MARK_ROUND}"
         if not fences:
-            await self.run(settings)
+            await self.run(_round_settings(timeout))
             return True
+        settings = _round_settings(timeout, first_lock=self.fence_wait)
+        has_table = f"select 1 where {_exists('fences')}"
         try:
             with self.explain_rights("fences"), _explain_blocked_fence():
-                limits = timeouts.limit_round(timeout, first_lock=self.fence_wait)
-                query = f"select {limits} || {_MARK_ROUND} where {_exists('fences')}"
-                if not await self.has_rows(query):
-                    await self.run(f"{settings};{schema.FENCES}")
+                if self._may_lack_fences and not await self.has_rows(has_table):
+                    await self.run(f"{_round_settings(timeout)};{schema.FENCES}")
                     return False
-                for each in fences[:-1]:
-                    await self._store_token(each)
-                await self._store_token(
-                    fences[-1], f"{_STORE_TOKEN} || {timeouts.AFTER_FIRST_LOCK}"
-                )
+                for each in fences:
+                    await self._store_token(
+                        each,
+                        before=f"{settings};" if each is fences[0] else "",
+                        after=f" || {timeouts.AFTER_FIRST_LOCK}" if each is fences[-1] else "",
+                    )
         except Exception as error:
-            if sqlstate(error) != SERIALIZATION_FAILURE:
+            if sqlstate(error) in _UNDEFINED_TABLE and not self._may_lack_fences:
+                self._may_lack_fences = True
+            elif sqlstate(error) != SERIALIZATION_FAILURE:
                 raise
             return False
         return True
@@ -336,6 +359,11 @@ class Postgres(Driver):
         text = "is not a psycopg 3 connection or a SQLAlchemy or Django wrapper of one"
         allowed = "psycopg.Connection, sqlalchemy.Connection, sqlalchemy.orm.Session"
         raise Malformed(f"{kind_of(self.connection)} {text}", field="databases", allowed=allowed)
+
+
+def _round_settings(timeout: float, first_lock: int | None = None) -> LiteralString:
+    """Return the first statement of a round. `timeouts.limit_round` has the arguments."""
+    return f"select {timeouts.limit_round(timeout, first_lock)} || {_MARK_ROUND}"
 
 
 def _exists(table: LiteralString) -> LiteralString:

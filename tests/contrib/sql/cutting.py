@@ -35,6 +35,7 @@ class Cutter:
     Attributes:
         database: the same database, reached through the proxy.
         has_cut: whether the last `cutting` has reached its statement.
+        writes: the number of writes of all clients so far. Each is a round trip.
         is_frozen: drop all statements, like a server that does not respond.
     """
 
@@ -50,6 +51,7 @@ class Cutter:
             self._target = database.server.socket
             self.database.server.socket = path
         self.has_cut = False
+        self.writes = 0
         self.is_frozen = False
         self._left: int | None = None
         self._is_executed = False
@@ -113,6 +115,8 @@ class Cutter:
         data = source.recv(1 << 20)
         if data and self.is_frozen:
             return True
+        if data and source is client:
+            self.writes += 1
         if data and source is client and self._left is not None:
             self._left -= 1
             if self._left < 0:

@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, LiteralString
 from raftcoord.contrib.postgres.drivers.recovering import Bridged
 from raftcoord.contrib.postgres.parts import PostgresParts
 from raftcoord.contrib.postgres.preparing import Preparing
-from raftcoord.contrib.postgres.sessions import REPLICATION_WAIT, AsyncPostgres
+from raftcoord.contrib.postgres.sessions import REPLICATION_WAIT, AsyncPostgres, literal
 from raftcoord.contrib.sql.operations.driver import Call, Driver, Rows
 from raftcoord.contrib.sql.operations.parts import Parts
 
@@ -18,9 +18,9 @@ _PART_ENDS_ITSELF: Final = (
 )
 
 
-def _literal(text: str) -> str:
-    """Return a text as SQL, whatever the setting `standard_conforming_strings` is."""
-    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+def _has_rows(status: str) -> bool:
+    """Return whether a command tag, such as `INSERT 0 1`, counts any rows."""
+    return int(status.rpartition(" ")[2]) > 0
 
 
 class Asyncpg(AsyncPostgres, Preparing):
@@ -77,8 +77,7 @@ class Asyncpg(AsyncPostgres, Preparing):
         async with self._discard_if_broken():
             await self._begin_in_wrapper()
             # Fetching the rows would take a second round trip, to prepare the statement.
-            status: str = await self.connection.execute(query)
-            return status != "SELECT 0"
+            return _has_rows(await self.connection.execute(query))
 
     async def _begin_in_wrapper(self) -> bool:
         """Make SQLAlchemy begin a transaction. Return whether it did; not with autocommit."""
@@ -137,16 +136,20 @@ class Asyncpg(AsyncPostgres, Preparing):
             self._part = self.connection.transaction()
             await self._part.start()
 
-    async def prepare_part(self, gid: str) -> None:
+    async def prepare_part(self, gid: str) -> bool:
         # In a failed transaction, SELECT raises, whereas PREPARE would roll back in silence. BEGIN
         # gives `leave_part` a transaction to end, without which the server would log a warning.
-        await self.connection.execute(f"select; prepare transaction {_literal(gid)}; begin")
+        statements = (
+            f"select; prepare transaction {literal(gid)}; begin isolation level read committed;"
+            " select where current_setting('client_min_messages') = 'error'"
+        )
+        return _has_rows(await self.connection.execute(statements))
 
     async def leave_part(self) -> None:
         await (self.orm.send_end("rollback") if self._part is None else self._part.rollback())
 
     async def end_prepared(self, verb: Literal["commit", "rollback"], gid: str) -> None:
-        await self.connection.execute(f"{verb} prepared {_literal(gid)}")
+        await self.connection.execute(f"{verb} prepared {literal(gid)}")
 
     @asynccontextmanager
     async def _own_transaction(self) -> AsyncIterator[None]:

@@ -10,11 +10,12 @@ from contextlib import (
     asynccontextmanager,
     contextmanager,
 )
-from typing import Any, Literal, LiteralString
+from functools import cached_property
+from typing import Any, ClassVar, Literal, LiteralString
 
 import psycopg
 from psycopg import errors, sql
-from psycopg.pq import PipelineStatus, TransactionStatus
+from psycopg.pq import ExecStatus, PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg.types.string import TextLoader
 
@@ -49,24 +50,42 @@ class _Text(TextLoader):
         return text if isinstance(text, str) else text.decode("utf-8", "surrogateescape")
 
 
+def _at_last_result(cursor: Any) -> Any:
+    """Move a cursor to the result of its last statement, and return it."""
+    while cursor.nextset():
+        pass
+    return cursor
+
+
 class _Common(Preparing):
     """What both kinds of connection share. Their methods have the same names."""
 
     connection: Connection | psycopg.AsyncConnection[Any]
     _had_autocommit = False
+    _cursor_class: ClassVar[Any]
+
+    @cached_property
+    def _cursor(self) -> Any:
+        """Cursor whose rows are tuples with `str` for texts, whatever the user has configured."""
+        cursor = self._cursor_class(self.connection, row_factory=tuple_row)
+        cursor.adapters.register_loader("text", _Text)
+        return cursor
 
     @abstractmethod
     async def _execute(self, query: Query, *values: object) -> Any:
-        """Execute one of the library's own statements, and return its cursor.
+        """Execute one of the library's own statements, and return `_cursor`.
 
-        Whatever the connection's user has configured, rows are tuples and texts are `str`. The
-        statement is never prepared on the server: behind PgBouncer in transaction mode, the next
-        execution may reach another server connection.
+        The statement is never prepared on the server: behind PgBouncer in transaction mode, the
+        next execution may reach another server connection.
         """
 
     async def run(self, query: LiteralString, *values: object) -> Rows:
         cursor = await self._execute(query, *values)
-        return await resolve(cursor.fetchall()) if cursor.description else []
+        has_result = cursor.pgresult.status == ExecStatus.TUPLES_OK
+        return await resolve(cursor.fetchall()) if has_result else []
+
+    async def has_rows(self, query: LiteralString) -> bool:
+        return bool(_at_last_result(await self._execute(query)).rowcount > 0)
 
     def _is_closed(self) -> bool:
         return self.connection.closed
@@ -78,7 +97,7 @@ class _Common(Preparing):
         return self.connection.pgconn.transaction_status == TransactionStatus.INERROR
 
     def in_transaction(self) -> bool:
-        return self.connection.info.transaction_status != TransactionStatus.IDLE
+        return self.connection.pgconn.transaction_status != TransactionStatus.IDLE
 
     def problem(self) -> str | None:
         if self.connection.closed:
@@ -120,12 +139,14 @@ class _Common(Preparing):
         await resolve(self.connection.set_autocommit(False))
         await resolve(self.connection.tpc_begin(gid))  # it makes commit() and rollback() raise
 
-    async def prepare_part(self, gid: str) -> None:
+    async def prepare_part(self, gid: str) -> bool:
         # Not tpc_prepare(), which ignores the server's reply.
-        cursor = await self._execute(sql.SQL("prepare transaction {}").format(sql.Literal(gid)))
+        statements = sql.SQL("prepare transaction {}; show client_min_messages")
+        cursor = await self._execute(statements.format(sql.Literal(gid)))
         if cursor.statusmessage != "PREPARE TRANSACTION":
             text = f"{gid} was not prepared: the database replied {cursor.statusmessage}"
             raise TransactionDecided(text, decision="abort", reason="branch")
+        return bool(await resolve(_at_last_result(cursor).fetchone()) == ("error",))
 
     async def leave_part(self) -> None:
         await resolve(self.connection.tpc_rollback())
@@ -146,9 +167,7 @@ class _Common(Preparing):
         finally:
             if self.connection.pgconn.transaction_status == TransactionStatus.IDLE:
                 await resolve(self.connection.set_autocommit(autocommit))
-        while cursor.nextset():
-            pass
-        rows: Rows = await resolve(cursor.fetchall())
+        rows: Rows = await resolve(_at_last_result(cursor).fetchall())
         return rows[0]
 
 
@@ -156,11 +175,10 @@ class Psycopg(_Common):
     """A `psycopg.Connection`."""
 
     connection: Connection
+    _cursor_class = psycopg.Cursor
 
     async def _execute(self, query: Query, *values: object) -> Any:
-        cursor = psycopg.Cursor(self.connection, row_factory=tuple_row)
-        cursor.adapters.register_loader("text", _Text)
-        return cursor.execute(query, values or None, prepare=False)
+        return self._cursor.execute(query, values or None, prepare=False)
 
     def records(self) -> Records:
         return PostgresRecords(self)
@@ -173,12 +191,11 @@ class AsyncPsycopg(_Common, AsyncPostgres):
     """A `psycopg.AsyncConnection`."""
 
     connection: psycopg.AsyncConnection[Any]
+    _cursor_class = psycopg.AsyncCursor
 
     async def _execute(self, query: Query, *values: object) -> Any:
-        cursor = psycopg.AsyncCursor(self.connection, row_factory=tuple_row)
-        cursor.adapters.register_loader("text", _Text)
         async with self._discard_if_broken():
-            return await cursor.execute(query, values or None, prepare=False)
+            return await self._cursor.execute(query, values or None, prepare=False)
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:

@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from typing import Any, Final
 
 from raftcoord.client import AsyncClient, Client, Misused
-from raftcoord.client.extensions import request_with_either
+from raftcoord.client.extensions import post_together
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.contrib.sql.operations.parts import Branch, Damaged
@@ -161,8 +161,8 @@ async def apply_decision(
         else:
             finished.append(name)
     # Only now, so that no database keeps its locks while the cluster is unreachable.
-    for name in finished if done.decision == "commit" else ():
-        await acknowledge(client, done.id, name)
+    if finished and done.decision == "commit":
+        await acknowledge(client, done.id, *finished)
     if damaged is not None:
         raise damaged
 
@@ -175,12 +175,12 @@ async def abandon(branches: Iterable[Branch]) -> None:
 
 
 async def acknowledge(
-    client: Client | AsyncClient, number: int, participant: str, decision: str = "commit"
+    client: Client | AsyncClient, number: int, *participants: str, decision: str = "commit"
 ) -> None:
     """Acknowledge a decision; if that fails for a commit, recovery does it."""
+    bodies = [{"participant": each, "decision": decision} for each in participants]
     with suppress(RaftcoordError):
-        body = {"participant": participant, "decision": decision}
-        await request_with_either(client, "POST", f"/v1/transactions/{number}/acks", body)
+        await post_together(client, f"/v1/transactions/{number}/acks", bodies)
 
 
 async def acknowledge_abort(client: Client, state: Mapping[str, Any], participant: str) -> None:
@@ -190,4 +190,4 @@ async def acknowledge_abort(client: Client, state: Mapping[str, Any], participan
     """
     entry = state.get("participants", {}).get(participant)
     if state.get("ask") and entry is not None and "callback" not in entry:
-        await acknowledge(client, state["id"], participant, "abort")
+        await acknowledge(client, state["id"], participant, decision="abort")
