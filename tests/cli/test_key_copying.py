@@ -20,6 +20,7 @@ from raftcoord.cli.keys import batches, exporting, formats, importing, lookups
 from raftcoord.client import Client, KeyEntry
 from raftcoord.client.extensions import request
 from raftcoord.client.keys.values import KEY_BYTES, MIN_TTL, VALUE_BYTES
+from raftcoord.errors import Malformed
 from raftcoord.server.routes.keys.values import MAX_CONTAINERS
 from tests.cli.fixtures import credential_of
 from tests.cli.helpers import Shell
@@ -178,6 +179,25 @@ def test_the_bytes_that_an_etcd_client_has_stored_are_no_conflict(shell: Shell) 
     assert stored(shell) == {"port": 8080, "pool": {"size": 5}, "host": b"db1"}
 
 
+def test_exported_bytes_differ_from_the_json_that_they_spell(shell: Shell) -> None:
+    shell.client.keys.put("port", b"8080")
+    text = shell("key", "export").stdout
+    shell.client.keys.put("port", 8080)
+    assert "another value" in load(shell, text, code=1).stderr
+    assert counts(shell, text, "--overwrite") == {"replaced": 1}
+    assert stored(shell) == {"port": b"8080"}
+
+
+def test_a_node_of_the_previous_release_is_named_as_the_cause(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def reject(*_: Any, **__: str) -> None:
+        raise Malformed("text is not a query parameter of this route", field="text")
+
+    monkeypatch.setattr(lookups, "each_response", reject)
+    assert "needs nodes of 0.9.0" in shell("key", "export", code=1).stderr
+
+
 def test_export_warns_of_names_that_it_omits(shell: Shell) -> None:
     put_by_etcd(shell, b"a", b"x")
     put_by_etcd(shell, b"b\xff", b"x")
@@ -188,13 +208,13 @@ def test_export_warns_of_names_that_it_omits(shell: Shell) -> None:
 def test_export_has_one_version_despite_writes(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    each_response, writes = exporting.each_response, itertools.count()
+    each_response, writes = lookups.each_response, itertools.count()
 
     def write_first(*arguments: Any, **query: str) -> Iterator[dict[str, Any]]:
         shell.client.keys.commit(dict.fromkeys("abc", next(writes)))
         return each_response(*arguments, **query, limit="1")
 
-    monkeypatch.setattr(exporting, "each_response", write_first)
+    monkeypatch.setattr(lookups, "each_response", write_first)
     entries = json.loads(shell("key", "export").stdout)["keys"]
     assert entries == [{"key": key, "value": 0} for key in "abc"]
     assert next(writes) > 1

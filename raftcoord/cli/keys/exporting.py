@@ -3,24 +3,18 @@
 import os
 import tempfile
 from collections.abc import Iterable
-from decimal import Decimal
-from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
-from msgspec.json import Decoder, encode
-
+from raftcoord.cli.keys.lookups import exact_entry, read_page
 from raftcoord.cli.keys.records import Record, named
 from raftcoord.cli.shared.common import warn
 from raftcoord.cli.shared.prefixes import suggesting
 from raftcoord.client import Client, KeyEntry
-from raftcoord.client.extensions import each_response
-from raftcoord.client.keys.values import MAX_TTL, MIN_TTL, entry_of, parse_key
+from raftcoord.client.keys.values import MAX_TTL, MIN_TTL, parse_key
 from raftcoord.errors import Malformed
 from raftcoord.shared import system
-
-_with_decimals: Final = Decoder(float_hook=Decimal).decode
 
 
 def collect(client: Client, prefix: str) -> tuple[list[Record], int]:
@@ -31,12 +25,11 @@ def collect(client: Client, prefix: str) -> tuple[list[Record], int]:
         warn("omitting the keys whose names are not UTF-8, which only etcd's protocol can copy")
     records, respelled = [], []
     for fields in chain.from_iterable(page["keys"] for page in pages):
-        entry = entry_of(fields)
-        value = entry.value
-        if "text" in fields and _changes_a_number(fields["text"], value):
-            value = fields["text"].encode()
+        entry = exact_entry(fields)
+        if "text" in fields and isinstance(entry.value, bytes):
             respelled.append(entry.key)
-        records.append(Record(entry.key, value, _ttl(entry), ephemeral=entry.session is not None))
+        is_ephemeral = entry.session is not None
+        records.append(Record(entry.key, entry.value, _ttl(entry), ephemeral=is_ephemeral))
     if respelled:
         warn(f"exporting {named(respelled)} as bytes, because JSON values would change a number")
     if invalid := [record.key for record in records if not _is_valid_name(record.key)]:
@@ -46,22 +39,12 @@ def collect(client: Client, prefix: str) -> tuple[list[Record], int]:
 
 def _read_pages(client: Client, prefix: str) -> list[dict[str, Any]]:
     """Return the pages of a list, all at the version of the first."""
-    read = partial(each_response, client, "keys", prefix=prefix, text="true")
-    first = next(read())
-    if first["next"] is None:
-        return [first]
-    return [first, *read(version=str(first["version"]), after=first["next"])]
-
-
-def _changes_a_number(stored: str, value: Any) -> bool:
-    """Return whether a value has lost something of the JSON that an etcd client has stored.
-
-    A float has fewer digits than a decimal can. A bare number may also be the version 1.10.
-    """
-    encoded = encode(value).decode()
-    if encoded == stored:
-        return False
-    return type(value) is float or _with_decimals(encoded) != _with_decimals(stored)
+    pages = [read_page(client, prefix=prefix)]
+    while (after := pages[-1]["next"]) is not None:
+        pages.append(
+            read_page(client, prefix=prefix, after=after, version=str(pages[0]["version"]))
+        )
+    return pages
 
 
 def _is_valid_name(key: str) -> bool:

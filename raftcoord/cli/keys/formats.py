@@ -204,7 +204,7 @@ class _Reader:
             return
         if entry.flags:
             self._flagged.append(entry.key)
-        self._add(Record(entry.key, self._typed(entry.value)))
+        self._add(self._foreign(entry.key, entry.value))
 
     def _read_etcd(self, fields: Any) -> None:
         entry = convert(fields, _EtcdEntry)
@@ -212,10 +212,11 @@ class _Reader:
         if entry.lease and self._ephemeral_ttl is None:
             self._ephemeral.append(key)  # even if its value does not suit --as, like a lock's
         else:
-            self._add(Record(key, self._typed(entry.value), ephemeral=bool(entry.lease)))
+            self._add(self._foreign(key, entry.value)._replace(ephemeral=bool(entry.lease)))
 
-    def _typed(self, data: bytes | None) -> Any:
-        return from_bytes(data or b"", None if self._form == "auto" else self._form or "bytes")
+    def _foreign(self, key: str, data: bytes | None) -> Record:
+        value = from_bytes(data or b"", None if self._form == "auto" else self._form or "bytes")
+        return Record(key, value, is_untyped=self._form is None)
 
     def _add(self, record: Record) -> None:
         if record.ephemeral:
@@ -223,7 +224,7 @@ class _Reader:
                 self._ephemeral.append(record.key)
                 return
             ttl = min(self._ephemeral_ttl, record.ttl or self._ephemeral_ttl)
-            record = Record(record.key, record.value, ttl)
+            record = record._replace(ttl=ttl, ephemeral=False)
         first = self._puts.setdefault(record.key, Put.of(record)).record
         if first is not record and not (first.has_value(record.value) and first.ttl == record.ttl):
             raise Malformed("an earlier entry has this key with another value or ttl", field="key")

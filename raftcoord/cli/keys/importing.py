@@ -14,13 +14,12 @@ import click
 
 from raftcoord.cli.keys import batches
 from raftcoord.cli.keys.batches import Put
-from raftcoord.cli.keys.lookups import find
+from raftcoord.cli.keys.lookups import exact_entry, find
 from raftcoord.cli.keys.records import Record, counted, named
 from raftcoord.cli.shared.common import warn
 from raftcoord.cli.shared.prefixes import readable_prefixes
 from raftcoord.client import Client, KeyEntry
 from raftcoord.client.extensions import request
-from raftcoord.client.keys.values import entry_of
 from raftcoord.errors import Forbidden, PreconditionFailed, RaftcoordError
 
 Outcome = Literal["created", "replaced", "unchanged", "skipped"]
@@ -129,16 +128,16 @@ class Import:
         return [put for put in puts if self._outcomes[put.record.key] in _WRITES]
 
     def _existing(self, records: dict[str, Record]) -> Iterator[KeyEntry]:
-        """Yield the entries of the keys that exist, as bytes where the file has bytes."""
+        """Yield the entries of the keys that exist, with values as the file would have them."""
         # A node rejects a list that reaches beyond one rule.
         by_rule: defaultdict[str, list[str]] = defaultdict(list)
         for key in records:
             by_rule[next(filter(key.startswith, self._writable))].append(key)
         for names in by_rule.values():
             for fields in find(self._client, names):
-                entry = entry_of(fields)
+                entry = exact_entry(fields)
                 # etcd's protocol has stored the same bytes as JSON if they parse.
-                if "text" in fields and isinstance(records[entry.key].value, bytes):
+                if "text" in fields and records[entry.key].is_untyped:
                     entry = entry._replace(value=fields["text"].encode())
                 yield entry
 

@@ -1,12 +1,42 @@
-"""Reads of many keys by name, with few requests."""
+"""Reads of many keys with their stored JSON, in few requests."""
 
 from bisect import bisect_right
 from collections.abc import Collection, Iterator
+from decimal import Decimal
 from os.path import commonprefix
-from typing import Any
+from typing import Any, Final
 
-from raftcoord.client import Client
+from msgspec.json import Decoder, encode
+
+from raftcoord.client import Client, KeyEntry
 from raftcoord.client.extensions import each_response
+from raftcoord.client.keys.values import entry_of
+from raftcoord.errors import Malformed, StateError
+
+_with_decimals: Final = Decoder(float_hook=Decimal).decode
+
+
+def read_page(client: Client, **query: str) -> dict[str, Any]:
+    """Return a page of the API's list of keys. Each key with a JSON value has its stored `text`."""
+    try:
+        return next(each_response(client, "keys", text="true", **query))
+    except Malformed as error:
+        if error.fields.get("field") != "text":
+            raise
+        raise StateError("this command needs nodes of 0.9.0 or later; upgrade them") from error
+
+
+def exact_entry(fields: dict[str, Any]) -> KeyEntry:
+    """Return a page's entry, with its stored bytes if a JSON value would change a number.
+
+    An etcd client can store more digits than a float has, or a bare number like the version 1.10.
+    """
+    entry, stored = entry_of(fields), fields.get("text")
+    if stored is None or stored == (encoded := encode(entry.value).decode()):
+        return entry
+    if type(entry.value) is float or _with_decimals(encoded) != _with_decimals(stored):
+        return entry._replace(value=stored.encode())
+    return entry
 
 
 def find(client: Client, names: Collection[str]) -> Iterator[dict[str, Any]]:
@@ -22,7 +52,7 @@ def find(client: Client, names: Collection[str]) -> Iterator[dict[str, Any]]:
     while (position := bisect_right(ordered, cursor)) < len(ordered):
         # `after` excludes the key itself, and every start of a name sorts before that name.
         after = max(cursor, ordered[position][:-1])
-        page = next(each_response(client, "keys", prefix=prefix, after=after, text="true"))
+        page = read_page(client, prefix=prefix, after=after)
         yield from (fields for fields in page["keys"] if fields["key"] in wanted)
         if page["next"] is None:
             return

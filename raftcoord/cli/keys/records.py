@@ -16,12 +16,14 @@ class Record(NamedTuple):
         value: a JSON value, or bytes.
         ttl: seconds that the key has left; None if it has no deadline.
         ephemeral: the key belongs to a session, or to a lease of etcd.
+        is_untyped: the value is bytes from a system that has no other type.
     """
 
     key: str
     value: Any
     ttl: float | None = None
     ephemeral: bool = False
+    is_untyped: bool = False
 
     def has_value(self, value: Any) -> bool:
         """Return whether a value is equal in type and content. Python's == equates 1, 1.0, True."""

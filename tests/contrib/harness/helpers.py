@@ -32,12 +32,22 @@ def absent_standby(server: Server) -> Iterator[None]:
         while not is_over.wait(0.02):
             server.do(query)
 
+    def does_commit_wait() -> bool:
+        """The wait begins only once the checkpointer, too, has read the settings."""
+        notices: list[object] = []
+        with server.connect(autocommit=True) as probe:
+            probe.add_notice_handler(notices.append)
+            probe.execute("set client_min_messages = warning; set synchronous_commit = on")
+            probe.execute("select pg_logical_emit_message(true, 'probe', '')")
+        return bool(notices)
+
     is_over = threading.Event()
     cancelling = threading.Thread(target=cancel)
     with server.connect(autocommit=True) as admin:
         expect("absent")
         cancelling.start()
         try:
+            wait_for(does_commit_wait, "a commit waits for the standby")
             yield
         finally:
             is_over.set()

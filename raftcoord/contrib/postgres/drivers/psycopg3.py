@@ -81,7 +81,8 @@ class _Common(Preparing):
 
     async def run(self, query: LiteralString, *values: object) -> Rows:
         cursor = await self._execute(query, *values)
-        has_result = cursor.pgresult.status == ExecStatus.TUPLES_OK
+        result = cursor.pgresult  # None in pipeline mode
+        has_result = result is not None and result.status == ExecStatus.TUPLES_OK
         return await resolve(cursor.fetchall()) if has_result else []
 
     async def has_rows(self, query: LiteralString) -> bool:
