@@ -9,6 +9,7 @@ import pytest
 
 import raftcoord.local
 from raftcoord.cli import COMMANDS, main
+from raftcoord.cli.keys import exporting, formats, importing, lookups
 from raftcoord.testing import MemoryCluster
 from tests.project.runner import ROOT
 
@@ -77,3 +78,8 @@ def test_help_lists_each_command_with_its_own_summary() -> None:
         command = main.get_command(click.Context(main), name)
         assert command is not None
         assert command.get_short_help_str(100) == summary
+
+
+def test_other_key_commands_do_not_import_the_work_of_export_and_import() -> None:
+    modules = (exporting, formats, importing, lookups)
+    assert not imported_by("key", "get", "--help") & {module.__name__ for module in modules}

@@ -24,7 +24,6 @@ from raftcoord.errors import Malformed
 from raftcoord.server.routes.keys.values import MAX_CONTAINERS
 from tests.cli.fixtures import credential_of
 from tests.cli.helpers import Shell
-from tests.cli.test_imports import imported_by
 from tests.client.harness import InspectedCluster
 from tests.project.runner import ROOT
 
@@ -519,8 +518,3 @@ def test_terminal_shows_progress(shell: Shell) -> None:
         while b"end" not in output:
             output += shown.read(4_096)
     assert b"2/2" in output
-
-
-def test_other_key_commands_do_not_import_the_work() -> None:
-    found = imported_by("key", "get", "--help")
-    assert not found & {module.__name__ for module in (exporting, formats, importing, lookups)}

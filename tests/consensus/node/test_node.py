@@ -10,6 +10,7 @@ import pytest
 
 from chaos.simulation.runtime.disk import SimDisk
 from raftcoord.consensus.node import MemberAddress, Node, NodeSettings
+from raftcoord.consensus.settings import CoreSettings
 from raftcoord.errors import CannotListen, ConfigInvalid, DataDamaged, DataLocked, DataMissing
 from raftcoord.local.data.layout import free_port
 from tests.consensus.harness.journal_world import NothingKept
@@ -136,12 +137,13 @@ def test_a_follower_syncs_before_it_applies() -> None:
     both = {name: MemberAddress(f"127.0.0.1:{at}", "127.0.0.1:1") for name, at in ports.items()}
 
     async def scenario() -> None:
-        orders = {"n1": Order(0.1), "n2": Order(0.9)}
+        orders, core = {"n1": Order(0.1), "n2": Order(0.9)}, CoreSettings(deferral=0.001)
         nodes = {
             name: Node(
-                replace(settings("init", node=name), port=ports[name], members=both),
+                replace(settings("init", node=name), port=ports[name], members=both, core=core),
                 order,
                 order,
+                has_waiters=lambda: False,  # so a commit arrives with the next entry
             )
             for name, order in orders.items()
         }
