@@ -178,6 +178,7 @@ def test_a_backlog_in_one_order_is_read_in_batches_and_then_left_alone(
 
 @pytest.mark.parametrize("analyze", [False, True])
 def test_check_for_due_rows_reads_at_most_one(db: Connection, analyze: bool) -> None:
+    db.execute(postgres.SETUP)  # the first schema has no queue
     db.execute(
         "insert into raftcoord.queue (key, name, kind, arguments, due)"
         f" select n, n, 'run', '{{}}', to_timestamp(n) from generate_series(1, {ROWS}) n"
