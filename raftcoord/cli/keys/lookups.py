@@ -31,7 +31,8 @@ def exact_entry(fields: dict[str, Any]) -> KeyEntry:
 
     An etcd client can store more digits than a float has, or a bare number like the version 1.10.
     """
-    entry, stored = entry_of(fields), fields.get("text")
+    entry = entry_of(fields)
+    stored = fields.get("text")
     if stored is None or stored == (encoded := encode(entry.value).decode()):
         return entry
     if type(entry.value) is float or _with_decimals(encoded) != _with_decimals(stored):

@@ -52,7 +52,8 @@ class _Block:
 
     def find(self, span: Span, position: int) -> list[tuple[bytes, int]]:
         """Return key and number of the changes in a span from a position on."""
-        keys, start = self._keys, self._start
+        keys = self._keys
+        start = self._start
         assert start <= position
         low = bisect_left(self._order, span.start, key=keys.__getitem__)
         high = bisect_left(self._order, span.end, low, key=keys.__getitem__)

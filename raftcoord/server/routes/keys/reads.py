@@ -169,7 +169,8 @@ def _first_rows(
     """Return the first keys of a span that are text at a position, and whether it met others."""
     rows: list[tuple[str, Packed]] = []
     rest: Span | None = span
-    enough, has_others = count, False
+    enough = count
+    has_others = False
     while rest is not None and len(rows) < count:
         found = yield from read_span(machine, rest, position, enough)
         for key in found.keys:
