@@ -11,12 +11,14 @@ import os
 import signal
 import ssl
 from collections.abc import Generator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from raftcoord.client.transport.nodes import Nodes
+from raftcoord.shared.system import LINUX
 from tests.project.runner import FAILED_CHECKS
 
 pytest_plugins = [
@@ -71,6 +73,26 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Let xdist's workers import each test file in turn, so that only the first compiles it.
+
+    They collect the same files in the same order. Without the lock, each would reach a file before
+    another has cached its bytecode.
+    """
+    is_worker = hasattr(collector.config, "workerinput")
+    if not (LINUX and is_worker and isinstance(collector, pytest.Module)):
+        return (yield)
+    import fcntl
+
+    with collector.path.open("rb") as file:
+        with suppress(OSError):  # NFS locks only files that are open for writing
+            fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -50,7 +50,7 @@ CHECKS = (
     ),
 )
 COLLECTION = Check("test collection", (sys.executable, "-m", "pytest", "--collect-only", "-qq"))
-"""Compiles the quick tests while mypy runs. Otherwise, each worker of a first run would do so."""
+"""Compiles the quick tests while mypy runs. Otherwise, a first run would do so afterwards."""
 
 
 def main(argv: list[str]) -> int:
