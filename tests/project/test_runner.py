@@ -21,6 +21,7 @@ from tests.project.tiers import (
     FULL_ONLY,
     LONG_FILES,
     SAMPLED,
+    is_outside_selection,
 )
 
 PROGRAM = """
@@ -81,6 +82,26 @@ def test_tiers_name_existing_tests(name: str) -> None:
     path, _, function = name.partition("::")
     assert (ROOT / path).exists()
     assert not function or f"def {function}(" in (ROOT / path).read_text()
+
+
+@pytest.mark.parametrize(
+    ("name", "expression", "is_omitted"),
+    [
+        ("tests/contrib/sql", "basic and not quick", True),
+        ("tests/contrib/sqlite", "basic and not quick", False),
+        ("tests/contrib/sql", "quick or not quick", False),
+        ("tests/cluster", "computing and not basic", True),
+        ("tests/cluster", "computing and not basic or slow", False),
+        ("tests/chaos", "computing and not basic", False),
+        ("tests/machine/test_apply.py", "computing and not basic", False),
+        ("tests/machine/test_apply.py", "not basic and not computing", True),
+        ("tests/machine/store", "not basic and not computing", False),
+        ("tests/machine/store/test_growth.py", "not basic and not computing", False),
+        ("tests/cluster", "not basic and not computing", False),
+    ],
+)
+def test_only_files_without_a_selected_test_are_omitted(name, expression, is_omitted):
+    assert is_outside_selection(name, expression) == is_omitted
 
 
 def test_no_module_imports_a_test_file():

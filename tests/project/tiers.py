@@ -11,6 +11,7 @@ The full build runs all tiers. These hooks also set the order of its files.
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections import defaultdict
 from collections.abc import Generator
@@ -97,6 +98,7 @@ SAMPLED = (
 """Here, only one case of each parametrized test is quick."""
 COMPUTING = (
     "tests/chaos/checkers/",
+    "tests/chaos/faults/",
     "tests/chaos/judges/",
     "tests/chaos/mutation/test_catalogue.py",
     "tests/chaos/simulation/",
@@ -130,17 +132,34 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Omit files without a basic test; importing them would cost each process four seconds."""
-    selects_basic = config.option.markexpr in ("quick", "basic", "basic and not quick")
-    if not selects_basic or not collection_path.is_relative_to(ROOT):
+    """Omit files without a test of the selected tier, which each process would have to import."""
+    if not collection_path.is_relative_to(ROOT):
         return None
     name = collection_path.relative_to(ROOT).as_posix()
-    # Without the separator, the folder `sql` would match an exception in `sqlite`.
-    has_exception = any(
-        exception == name or exception.startswith((f"{name}/", f"{name}::"))
-        for exception in BASIC_EXCEPTIONS
-    )
-    return True if name.startswith(FULL_ONLY) and not has_exception else None
+    return True if is_outside_selection(name, config.option.markexpr) else None
+
+
+def is_outside_selection(name: str, expression: str) -> bool:
+    """Return whether the marker expression rules out every test in a file or folder.
+
+    Only an expression that joins its terms with `and` can do so.
+    """
+    if not re.fullmatch(r"(not )?\w+( and (not )?\w+)*", expression):
+        return False
+    terms = expression.split(" and ")
+    if "quick" in terms or "basic" in terms:
+        return name.startswith(FULL_ONLY) and not _holds_any(name, BASIC_EXCEPTIONS)
+    if "computing" in terms:
+        return not name.startswith(COMPUTING) and not _holds_any(name, COMPUTING)
+    if "not computing" in terms:
+        return name.startswith(COMPUTING) and not _holds_any(name, COMPUTING_EXCEPTIONS)
+    return False
+
+
+def _holds_any(name: str, entries: tuple[str, ...]) -> bool:
+    """Return whether a file or folder is one of these paths and tests, or contains one."""
+    # Without the separator, the folder `sql` would match an entry in `sqlite`.
+    return any(entry == name or entry.startswith((f"{name}/", f"{name}::")) for entry in entries)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
