@@ -4,7 +4,7 @@ import logging
 from asyncio import Protocol
 from contextlib import contextmanager
 from functools import partial
-from itertools import cycle, product
+from itertools import product
 from unittest.mock import patch
 
 import pytest
@@ -42,7 +42,19 @@ CASES = (
     [("follower", "frozen"), ("follower", "killed")],
     [("leader", "killed"), ("leader", "frozen"), ("follower", "lives"), ("all", "lives")],
 )
-SWEEP = [(*slowness, *case) for row in CASES for slowness, case in zip(SLOWNESS, cycle(row))]
+
+
+def sweep():
+    """Yield each slowness with its cases.
+
+    The full build runs every second pass through a row, and alternates between the rows. So it
+    still meets every case, and has an election at every slowness.
+    """
+    for row_number, row in enumerate(CASES):
+        for number, slowness in enumerate(SLOWNESS):
+            passes, column = divmod(number, len(row))
+            marks = pytest.mark.before_release if (row_number + passes) % 2 else ()
+            yield pytest.param(*slowness, *row[column], marks=marks)
 
 
 @contextmanager
@@ -86,7 +98,7 @@ def play(sync, round_trip, place, fate, seed=1, size=3):
         return holder.longest_outage / bound
 
 
-@pytest.mark.parametrize(("sync", "round_trip", "place", "fate"), SWEEP)
+@pytest.mark.parametrize(("sync", "round_trip", "place", "fate"), list(sweep()))
 def test_slow_majority_commits_and_keeps_leases(sync, round_trip, place, fate):
     assert play(sync, round_trip, place, fate) <= 1
 
