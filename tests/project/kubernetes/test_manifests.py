@@ -102,7 +102,6 @@ def test_no_request_fails_during_a_rollout(tmp_path: Path) -> None:
     released_build(LATEST)  # for the upgrade; skips the test outside a clone
     versions = {
         "rollout_beside_an_unready_pod": "1.34",
-        "rollout": "1.33",
         "upgrade": "1.33",
         "all_pods_deleted": "1.34",
         "rollout_until_dns_expires": "1.33",
@@ -114,6 +113,14 @@ def test_no_request_fails_during_a_rollout(tmp_path: Path) -> None:
         ]
     for one in plays:
         one.result()
+
+
+@pytest.mark.slow
+@pytest.mark.before_release
+@pytest.mark.timeout(900)
+def test_no_request_fails_during_a_plain_rollout(tmp_path: Path) -> None:
+    """Other plays also restart all pods, each with a further difficulty."""
+    play(tmp_path, "base", "1.33", "rollout")
 
 
 @pytest.mark.slow
