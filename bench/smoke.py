@@ -1,8 +1,9 @@
 """The checks for performance regressions in CI: `python3 -m bench --smoke`.
 
-Requests are checked by their bytecodes. A stall is processor time, divided by the time of a unit of
-plain Python work measured directly before and after, so that a slow machine passes. The
-benchmarks of partitions and workers only have to run: the figures of tiny sizes are not compared.
+Requests are checked by their bytecodes, and calls that use PostgreSQL by their round trips. A stall
+is processor time, divided by the time of a unit of plain Python work measured directly before and
+after, so that a slow machine passes. The benchmarks of partitions and workers only have to run: the
+figures of tiny sizes are not compared.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ def calibrate(units: int = UNITS) -> float:
 
 
 def smoke_cost(say: Callable[[str], None]) -> int:
-    """Check the bytecodes, if the record is for this Python. Return 1 if they grew too much."""
+    """Check the counts, if the record is for this Python. Return 1 if they grew too much."""
     try:
         return check(RECORDED)
     except OtherPython as error:

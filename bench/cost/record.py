@@ -1,4 +1,4 @@
-"""Recording the bytecode counts, and checking the checkout against a record."""
+"""Recording the bytecodes and round trips, and checking the checkout against a record."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ import os
 import platform
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
+from bench.cost import round_trips
 from bench.errors import BenchError
 from cluster.environment import ROOT
 
@@ -24,10 +26,16 @@ Counts = dict[str, dict[str, float]]
 
 
 class Record(msgspec.Struct):
-    """Counts, and the interpreter that executed them."""
+    """The baseline.
+
+    Attributes:
+        python: the interpreter that executed the bytecodes.
+        round_trips: those to PostgreSQL, by call.
+    """
 
     python: str
     cases: Counts
+    round_trips: dict[str, int] = msgspec.field(default_factory=dict)
 
 
 class OtherPython(BenchError):
@@ -49,26 +57,51 @@ def count(*cases: str) -> Counts:
     return msgspec.json.decode(done.stdout, type=Counts)
 
 
+def _count_round_trips() -> dict[str, int]:
+    """Return the round trips of each call. Without PostgreSQL, say so and return none."""
+    if missing := round_trips.missing():
+        print(f"SQL round trips are NOT COUNTED, because {missing}")
+        return {}
+    return round_trips.count()
+
+
+def read(file: Path) -> Record:
+    """Return a record. Raises BenchError or OSError."""
+    try:
+        return msgspec.json.decode(file.read_bytes(), type=Record)
+    except msgspec.DecodeError as error:
+        raise BenchError(f"{file} was not written by --record-cost: {error}") from error
+
+
 def record(file: Path) -> None:
-    """Count all cases, print their totals, and write the record."""
+    """Count all cases, print their totals, and write the record.
+
+    Without PostgreSQL, the file keeps the round trips that it has.
+    """
     cases = count()
     for case, functions in cases.items():
         print(_total(case, functions))
-    file.write_bytes(msgspec.json.encode(Record(PYTHON, cases)).replace(b"},", b"},\n") + b"\n")
+    trips = _count_round_trips()
+    for call, now in trips.items():
+        print(_trips(call, now))
+    if not trips:
+        with suppress(BenchError, FileNotFoundError):
+            trips = read(file).round_trips
+    encoded = msgspec.json.encode(Record(PYTHON, cases, trips))
+    file.write_bytes(encoded.replace(b"},", b"},\n") + b"\n")
 
 
 def check(file: Path) -> int:
     """Print each case's change. Return 1 if one is too large or not recorded. Raises BenchError."""
-    try:
-        recorded = msgspec.json.decode(file.read_bytes(), type=Record)
-    except msgspec.DecodeError as error:
-        raise BenchError(f"{file} was not written by --record-cost: {error}") from error
+    recorded = read(file)
     if recorded.python != PYTHON:
         raise OtherPython(
             f"{file} has the bytecodes of {recorded.python}, but this is {PYTHON}. Use "
             f"{recorded.python}, or run --record-cost FILE before a change and --cost FILE after it"
         )
     passed = [_compare(case, recorded.cases.get(case), now) for case, now in count().items()]
+    for call, trips in _count_round_trips().items():
+        passed.append(_compare_trips(call, recorded.round_trips.get(call), trips))
     if all(passed):
         return 0
     print(f"To accept these counts: python3 -m bench --record-cost {file}")
@@ -94,3 +127,16 @@ def _compare(case: str, before: dict[str, float] | None, now: dict[str, float]) 
         if more > 0:
             print(f"  {more:+10,.1f}  {name}")
     return False
+
+
+def _trips(call: str, now: int) -> str:
+    return f"{call:<32}{now:4} SQL round trips"
+
+
+def _compare_trips(call: str, before: int | None, now: int) -> bool:
+    """Print a call's change, and return whether it needs no more round trips than recorded."""
+    if before is None:
+        print(f"{_trips(call, now)}  NOT RECORDED")
+        return False
+    print(f"{_trips(call, now)} {now - before:+4}{'  TOO MANY' if now > before else ''}")
+    return now <= before

@@ -24,6 +24,7 @@ class Server(NamedTuple):
     """A running server. `url` lacks the name of a database."""
 
     url: str
+    port: int
     pid: int
 
 
@@ -81,6 +82,6 @@ def serving(folder: Path, *settings: str) -> Iterator[Server]:
     try:
         wait_for(is_ready, "PostgreSQL")
         assert child.pid is not None
-        yield Server(f"postgresql+psycopg://{USER}@{HOST}:{port}", child.pid)
+        yield Server(f"postgresql+psycopg://{USER}@{HOST}:{port}", port=int(port), pid=child.pid)
     finally:
         child.stop()
