@@ -7,7 +7,7 @@ import math
 import os
 import signal
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from types import FrameType
@@ -16,6 +16,7 @@ from bench import parts
 from bench.cost.record import RECORDED, check, record
 from bench.errors import BenchError
 from bench.folders import DATA, data_folder
+from bench.load import etcd_client
 from bench.parts import PARTS
 from bench.report import manual
 from bench.report import results as files
@@ -30,15 +31,16 @@ from bench.scenarios.stages import STAGES
 from bench.scenarios.stalls.measure import report, stalls
 from bench.smoke import smoke_cost, smoke_partitions, smoke_stalls, smoke_workers
 from bench.systems import KINDS
+from bench.systems.etcd import Etcd
 from bench.versus import CASES, commit_of, comparison, versus
 from raftcoord.local.errors import ClusterError
 from raftcoord.shared import cluster_name
 
-ONLY_IF_SELECTED = ("connections", "crowds", "keys", "many_keys", "slow_disks", *PARTS)
+ONLY_IF_SELECTED = ("connections", "crowds", "keys", "many_keys", "programs", "slow_disks", *PARTS)
 """Scenarios and parts that would take minutes of a complete run."""
 QUICK = Plan(seconds=0.7, repeat=1, kills=2, locks=10_000, sessions=1_000, watchers=200, keys=2_000)
 MANUAL = Plan(seconds=2, repeat=3, minutes=math.inf)
-"""Plan of `--manual`, which must fit into 15 minutes. A time limit would drop rounds or tables."""
+"""Plan of `--manual`. A time limit would drop rounds or tables."""
 
 NAMES = {**ALL, "stages": STAGES, **PARTS}
 
@@ -135,15 +137,26 @@ def _plan(options: argparse.Namespace) -> Plan:
                    for name, value in given.items()})  # fmt: skip
 
 
+def _require_for_manual(against: Sequence[str]) -> None:
+    """Raise BenchError unless each system is installed, and recent enough to publish its rates."""
+    for name in against:
+        if missing := KINDS[name].missing():
+            raise BenchError(f"--manual needs every system of --against, but {missing}")
+    if Etcd.name not in against:
+        return
+    if missing := etcd_client.missing():
+        raise BenchError(missing)
+    if (version := Etcd.version()).startswith("etcd 3.4."):
+        raise BenchError(f"--manual needs etcd 3.5 or newer, but the first in PATH is {version}")
+
+
 def _measure(options: argparse.Namespace) -> Results:
     """Measure and save the results. A run that ends early saves the figures that it has."""
     plan = _plan(options)
     against = (OURS, *(name for name in options.against if name != OURS))
     scenarios: list[Scenario]
     if options.manual:
-        for name in against:
-            if missing := KINDS[name].missing():
-                raise BenchError(f"--manual needs every system of --against, but {missing}")
+        _require_for_manual(against)
         cases = manual.cases()
         only = options.only or [name for name in NAMES if name in cases or name in PARTS]
         # The scenarios outside the rounds keep their own repetitions: an overload takes 15 s.
@@ -157,6 +170,9 @@ def _measure(options: argparse.Namespace) -> Results:
         results = describe_run(scenarios, folder)
         # Each intermediate file says so, because a killed run cannot add the remark.
         results.skipped["rest"] = "the rest of the run, which ended early"
+        uses_grpcio = Etcd.name in against and not {"clients", "programs"}.isdisjoint(only)
+        if uses_grpcio and (missing := etcd_client.missing()):
+            results.skipped["grpcio"] = missing
         save = partial(_write, results, options)
         try:
             if scenarios or "stages" in only:
@@ -230,8 +246,8 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--manual",
         action="store_true",
-        help="measure every table of the manual and the README, in at most 15 minutes on two idle "
-        "cores; needs etcd (the first in PATH), Redis, ZooKeeper and PostgreSQL",
+        help="measure every table of the manual and the README; needs etcd 3.5 or newer (the "
+        "first in PATH), Redis, ZooKeeper and PostgreSQL",
     )
     parser.add_argument(
         "--smoke",
@@ -239,8 +255,9 @@ def _parser() -> argparse.ArgumentParser:
         help="run --cost, a short check of stalls, and --partitions and --workers with tiny sizes",
     )
     purposes = {
-        "--cost": "check that no request executes over 1%% more bytecodes than recorded in FILE",
-        "--record-cost": "record the bytecodes of each kind of request as the new baseline; the "
+        "--cost": "check that no request executes over 1%% more bytecodes than recorded in FILE, "
+        "and, if PostgreSQL is installed, that no call needs more SQL round trips",
+        "--record-cost": "record the bytecodes and round trips as the new baseline; the "
         "repository's is for Python 3.11, so with another Python, name a FILE here and for --cost",
     }
     for flag, purpose in purposes.items():

@@ -36,6 +36,12 @@ class Benchmark(NamedTuple):
     needs_postgres: bool = True
 
 
+def _orders(scope: Scope, data: Path, say: Callable[[str], None]) -> Part:
+    from bench.orders import report  # needs SQLAlchemy, which is installed with DBOS
+
+    return report.run(scope, data, say)
+
+
 PARTS: Final = {
     "workers": Benchmark(
         workers.run,
@@ -43,6 +49,13 @@ PARTS: Final = {
         requirement="dbos",
         help="measure a saga's worker beside DBOS; fail if a run costs over "
         f"{workers.MAX_GROWTH:g} times as much beside a tenfold backlog",
+    ),
+    "orders": Benchmark(
+        _orders,
+        module="dbos",
+        requirement="dbos",
+        help="measure a saga with three db= steps, and a checkout that waits for a signal, beside "
+        "DBOS; fail if a step is lost or repeated",
     ),
     "transfers": Benchmark(
         transfers.run,

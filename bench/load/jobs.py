@@ -36,7 +36,7 @@ class Job:
         authorization: value of the Authorization header; "" for none.
         keyed: give each HTTP request a new idempotency key and a proxy's headers.
         protocol: for an operation on keys, one of `bench.load.keys.PROTOCOLS`; else "".
-        keys: with `protocol`, the number of stored keys.
+        keys: with `protocol`, or for a client's list, the number of stored keys.
         other_ports: ports of further nodes. The HTTP callers are spread evenly over all nodes.
         rate: operations that arrive per second, see `bench.load.paced`; 0 for a closed loop.
     """

@@ -13,14 +13,16 @@ from bench.load.wire import get, post, post_template
 
 VALUE = b'"%b"' % (b"v" * 98)
 """100 bytes. They are JSON, so that the native API stores the same bytes as etcd's."""
+PREFIX = "bench/"
 GROUP = 100
 """Keys in a page, and under a deleted prefix."""
 _VALUE_BASE64 = b64encode(VALUE)
+_KEY = PREFIX.encode() + b"%06d"
 
 
 def key(number: int) -> bytes:
     """Return the key with this number."""
-    return b"bench/%06d" % number
+    return _KEY % number
 
 
 def _exchange(what: str, request: bytes, proof: bytes) -> Conversation:

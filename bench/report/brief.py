@@ -5,16 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from bench.report.manual import MISSING, Row, both, measured
+from bench.report.manual import MISSING, NEW_TASKS, THREAD, Row, both, measured
 from bench.report.results import OURS, Figure, Results
 from bench.report.tables import UNCLEAR, Grid, compare, number
 
 ETCD, REDIS = "etcd", "redis"
 NAMES = {ETCD: "etcd", REDIS: "Redis"}
 RATES = {
-    Row("locks", "production", "leader, 64"): ETCD,
+    THREAD._replace(label="thread"): ETCD,
+    NEW_TASKS._replace(label="tasks"): ETCD,
     Row("gets", "keys", "get, leader, native : gRPC"): ETCD,
-    Row("thread", "clients", "1 thread"): REDIS,
+    THREAD._replace(label="redis"): REDIS,
 }
 """Each headline rate of a scenario → the system that it is compared with."""
 FAILURES = (
@@ -41,10 +42,11 @@ class Wording(NamedTuple):
 ENGLISH = Wording(
     heads=["per second", OURS, "other system", "ratio"],
     rates={
-        "locks": "lock+unlock with TLS and a credential, 64 connections",
-        "gets": "key get, 64 connections",
-        "sagas": "runs of a saga with three steps, one worker",
         "thread": "lock+unlock from one Python thread",
+        "redis": "the same, beside Redis",
+        "tasks": "lock+unlock from 64 asyncio tasks",
+        "sagas": "runs of a saga with three `db=` steps, one worker",
+        "gets": "key get over HTTP, 64 connections",
     },
     failures={
         "killed": "If the leader is killed, writes resume after {ours} s (etcd: {theirs} s).",
@@ -58,10 +60,11 @@ ENGLISH = Wording(
 CHINESE = Wording(
     heads=["每秒次数", OURS, "其他系统", "比值"],
     rates={
-        "locks": "加锁并解锁，使用 TLS 和凭证，64 个连接",
-        "gets": "读取键，64 个连接",
-        "sagas": "执行三步的 Saga，一个工作进程",
         "thread": "加锁并解锁，单个 Python 线程",
+        "redis": "同上，与 Redis 比较",
+        "tasks": "加锁并解锁，64 个 asyncio 任务",
+        "sagas": "执行有三个 `db=` 步骤的 Saga，一个工作进程",
+        "gets": "通过 HTTP 读取键，64 个连接",
     },
     failures={
         "killed": "主节点被杀死后，写入在 {ours} 秒后恢复（etcd：{theirs} 秒）。",
@@ -77,9 +80,9 @@ SECTIONS = {"brief": ENGLISH, "brief_zh": CHINESE}
 
 def _rates(results: Results) -> dict[str, tuple[Figure, Figure] | None]:
     """Return both figures of each headline rate, by label; None if the run lacks one."""
-    workers = results.parts.get("workers")
+    orders = results.parts.get("orders")
     rates = {row.label: both(results, row, other) for row, other in RATES.items()}
-    return {**rates, "sagas": workers.headline if workers else None}
+    return {**rates, "sagas": orders.headline if orders else None}
 
 
 def grid(results: Results, wording: Wording) -> Grid:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
 from msgspec import structs
@@ -47,10 +47,14 @@ class Table(NamedTuple):
     compared: str = "value"
 
 
-_THREAD = Row("1 thread", "clients", "1 thread")
+THREAD = Row("1 thread, new names", "clients", "1 thread, new names")
+NEW_TASKS = Row("64 tasks, new names", "clients", "64, new names")
 _TASKS = Row("64 tasks", "clients", "64")
 _CONTENDED = Row("64 tasks, contended", "contended", "Python clients")
 TABLES = {
+    "etcd_clients": Table(
+        "etcd", (Row("1 thread, one name", "clients", "1 thread"), THREAD, NEW_TASKS), (P99,)
+    ),
     "etcd_locks": Table(
         "etcd",
         (
@@ -77,7 +81,7 @@ TABLES = {
         (P99,),
         "p50 ms",
     ),
-    "redis": Table("redis", (_THREAD, _TASKS, _CONTENDED), ()),
+    "redis": Table("redis", (THREAD, _TASKS, _CONTENDED), ()),
     "redis_handovers": Table("redis", (_CONTENDED,), (LONGEST_WAIT,), "hand-overs/s", "handovers"),
     "zookeeper": Table("zookeeper", (_TASKS, _CONTENDED), ()),
     "etcd_failover": Table(
@@ -91,22 +95,24 @@ TABLES = {
     ),
 }
 """Name of a section of the page → its table."""
-SCENARIOS = {
+SCENARIOS: dict[str, set[str] | None] = {
+    "programs": None,
     "transactions": {"leader, 1", "leader, 64"},
     "sagas": {"32 at once"},
     "overload": {"300 % of capacity", "impatient callers"},
 }
-"""Scenario whose own table the page shows → the labels of the cases in it."""
+"""Scenario whose own table the page shows → the labels of the cases in it; None for all."""
 OMITTED = {
     "overload": ("±", "p50 ms", "p99 ms", "refused", "rounds", "ratio", "range", f"for {OURS}"),
     **dict.fromkeys(("transactions", "sagas"), ("±", "CPU µs", "rounds")),
+    "programs": ("±", "p99 ms", "CPU µs", "rounds", f"for {OURS}"),
 }
 """Scenario → the columns of its table for which the page has no room."""
 MISSING = "not measured"
 
 
-def cases() -> dict[str, set[str]]:
-    """Return the labels of the cases that the manual needs, by scenario."""
+def cases() -> dict[str, Collection[str] | None]:
+    """Return the labels of the cases that the manual needs, by scenario; None for all."""
     labels: dict[str, set[str]] = {}
     for table in TABLES.values():
         for row in table.rows:

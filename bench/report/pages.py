@@ -19,7 +19,9 @@ from bench.report.tables import Grid, grid, machine, remarks, stages
 
 _MARK = re.compile(r"<!-- bench: ([\w, ]+) -->")
 _PLACE = re.compile(r"(<!-- bench: ([\w, ]+) -->\n).*?(<!-- /bench -->)", re.DOTALL)
-_SEPARATE = ("soak", "stalls", "partitions", "workers", "pollers", "transfers", "keys", "many_keys")
+_SEPARATE = (
+    "soak", "stalls", "partitions", "workers", "orders", "pollers", "transfers", "keys", "many_keys"
+)  # fmt: skip
 """Sections that stay as they are, unless the run has a part of that name."""
 _TERMINAL_ONLY = ("idle", "load", "")
 """Labels of the details that a page leaves out. The lines without a label list single errors."""

@@ -6,6 +6,7 @@ from bench.scenarios.keys import Keys, ManyKeys
 from bench.scenarios.loads import Clients, Contended, Locks, Reads, Transactions
 from bench.scenarios.overload import Overload
 from bench.scenarios.production import Production
+from bench.scenarios.programs import Programs
 from bench.scenarios.queues import Queues
 from bench.scenarios.rings import Lookups
 from bench.scenarios.sagas import Sagas
@@ -21,7 +22,8 @@ ALL: dict[str, Scenario] = {
     for scenario in (
         Production(), Locks(), Clients(), Contended(), Transactions(), Sagas(), Reads(), Lookups(),
         Keys(), Latency(), Connections(), Failover(), SlowDisks(), Queues(), Watchers(), Crowds(),
-        Sessions(), Overload(), ManyKeys(), Held(), Memory(), Restart(), Download(), Backup(),
+        Sessions(), Overload(), Programs(), ManyKeys(), Held(), Memory(), Restart(), Download(),
+        Backup(),
     )
 }  # fmt: skip
 

@@ -14,6 +14,7 @@ from time import monotonic
 from typing import Literal
 
 from bench.errors import BenchError
+from bench.load import etcd_client
 from bench.load.dialects import DIALECTS, RING
 from bench.load.jobs import Job
 from bench.load.process import generate
@@ -127,6 +128,11 @@ def case(label: str, operation: Operation, plan: Plan, systems: Sequence[str]) -
     return Case(label, {system: partial(operation.measure, plan) for system in systems})
 
 
+def with_etcd(*systems: str) -> tuple[str, ...]:
+    """Return these systems, and etcd if a Python program can call it."""
+    return systems if etcd_client.missing() else (*systems, "etcd")
+
+
 class Locks(Scenario):
     name = "locks"
     title = "lock+unlock over HTTP or etcd's gRPC, each client with its own lock"
@@ -141,7 +147,10 @@ class Locks(Scenario):
 
 
 class Clients(Scenario):
-    """Python clients. There is no follower case, because the client finds the leader itself."""
+    """Python clients. There is no follower case, because the client finds the leader itself.
+
+    With new names, each cycle takes another lock, as in a program that locks each order.
+    """
 
     name = "clients"
     title = "lock+unlock through Python clients, each task or thread with its own lock"
@@ -153,9 +162,11 @@ class Clients(Scenario):
             yield case(f"{callers}", Operation("lock", callers, client=True), plan, systems)
         threads = Operation("lock", 64, client=True, threads=True)
         yield case("64 threads", threads, plan, ("raftcoord", "redis"))
-        for label, name in (("1 thread", "lock"), (UNCONFIRMED, "unconfirmed")):
-            alone = Operation(name, 1, client=True, threads=True)
-            yield case(label, alone, plan, ("raftcoord", "redis"))
+        alone = partial(Operation, callers=1, client=True, threads=True)
+        yield case("1 thread", alone("lock"), plan, with_etcd("raftcoord", "redis"))
+        yield case(UNCONFIRMED, alone("unconfirmed"), plan, ("raftcoord", "redis"))
+        yield case("1 thread, new names", alone("new"), plan, with_etcd("raftcoord", "redis"))
+        yield case("64, new names", Operation("new", 64, client=True), plan, with_etcd("raftcoord"))
 
 
 class Contended(Scenario):

@@ -27,7 +27,8 @@ class Etcd(System):
     def installed(cls) -> bool:
         return shutil.which(PROGRAM) is not None
 
-    def version(self) -> str:
+    @classmethod
+    def version(cls) -> str:
         output = subprocess.run(
             [PROGRAM, "--version"], capture_output=True, text=True, timeout=10, check=False
         ).stdout

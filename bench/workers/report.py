@@ -67,7 +67,5 @@ def checks(values: Sequence[Value]) -> Iterator[tuple[str, bool]]:
 def run(scope: Scope, data: Path, say: Callable[[str], None]) -> Part:
     """Measure both workers. Raises BenchError."""
     values = measure(TINY if scope == "tiny" else FULL, data, say, with_dbos=True)
-    smallest = min(value.backlog for value in values)
-    ours, theirs = (_figure(values, (DUE, smallest, system), _rate) for system in (OURS, DBOS))
     table = PartTable("a saga's worker beside DBOS", *grid(values), words=2)
-    return Part([table], dict(checks(values)), headline=(ours, theirs))
+    return Part([table], dict(checks(values)))
