@@ -287,7 +287,9 @@ async def _keys(job: Job, names: list[Names], tally: Tally) -> AsyncIterator[Seq
         yield
 
     value = json.loads(VALUE)
-    errors = (RaftcoordError, *(etcd_client.errors() if job.system == "etcd" else ()))
+    errors: tuple[type[Exception], ...] = (RaftcoordError,)
+    if job.system == "etcd":
+        errors += etcd_client.errors()
     with ExitStack() as stack:
         keys = keys_at(job.port)
         operation: Lock = listed

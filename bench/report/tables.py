@@ -119,7 +119,8 @@ def machine(results: Results) -> Iterator[tuple[str, str]]:
     versions = ", ".join(results.versions.values()) or "none"
     yield "systems", f"{versions}; data on one {here['file_system']}, all syncing"
     if "etcd" in results.versions:
-        yield "etcd", "gRPC for rates of locks and keys, unless a case names JSON; otherwise JSON"
+        uses = "Python programs, and for rates of locks and keys unless a case names JSON"
+        yield "etcd", f"gRPC for {uses}; otherwise JSON"
     in_place = f"{number(floor.in_place)} ms in place (p99 {number(floor.in_place_p99)})"
     appended = f"{number(floor.appended)} ms appended (p99 {number(floor.appended_p99)})"
     yield "disk", f"fdatasync of 256 bytes: {in_place}, {appended}"
