@@ -31,6 +31,7 @@ import pytest
 
 from raftcoord.local.data.layout import free_port
 from tests import debian
+from tests.contrib.harness.servers import memory_folder
 
 Kind = Literal["mysql", "mariadb"]
 KINDS: tuple[Kind, ...] = ("mysql", "mariadb")
@@ -148,13 +149,6 @@ def _initial_data(kind: Kind, server: Path) -> Path:
     return _cached(f"{kind}-data-{key}", partial(_initialize, kind, server)) / "data"
 
 
-def _memory_folder() -> str | None:
-    """Return a folder in which `fsync` costs nothing, if one has room for several servers."""
-    folder = "/dev/shm"
-    is_usable = os.access(folder, os.W_OK) and shutil.disk_usage(folder).free > 2**30
-    return folder if is_usable else None
-
-
 class Server:
     """A MySQL or MariaDB server with the empty database `test`.
 
@@ -185,7 +179,7 @@ class Server:
         self._process: subprocess.Popen[bytes] | None = None
         data = _initial_data(kind, self._program)
         # Keep it short: a Unix socket path is limited to 107 bytes.
-        self.folder = Path(tempfile.mkdtemp(prefix=f"{kind}-", dir=_memory_folder()))
+        self.folder = Path(tempfile.mkdtemp(prefix=f"{kind}-", dir=memory_folder()))
         self.socket = str(self.folder / "socket")
         atexit.register(self.close)  # a forgotten server would occupy memory until the next boot
         try:

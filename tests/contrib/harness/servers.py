@@ -43,9 +43,16 @@ def as_server_user() -> dict[str, Any]:
     return {} if os.geteuid() else {"user": USER, "group": USER, "extra_groups": []}
 
 
-def _new_folder() -> Path:
+def memory_folder() -> str | None:
+    """Return a folder whose files never reach a disk, if one has room for several servers."""
+    folder = "/dev/shm"
+    is_usable = os.access(folder, os.W_OK) and shutil.disk_usage(folder).free > 2**30
+    return folder if is_usable else None
+
+
+def _new_folder(parent: str | None = None) -> Path:
     # Keep it short: a Unix socket path is limited to 107 bytes.
-    folder = Path(tempfile.mkdtemp(prefix="pg-"))
+    folder = Path(tempfile.mkdtemp(prefix="pg-", dir=parent))
     if as_server_user():
         shutil.chown(folder, USER, USER)
     return folder
@@ -75,14 +82,20 @@ class Server:
     Args:
         copy_of: start from a base backup of this server.
         standby: keep following that server until `promote`.
+        in_memory: keep the data in `memory_folder`, where a new database costs less.
     """
 
     def __init__(
-        self, *, max_prepared: int = 50, copy_of: Server | None = None, standby: bool = False
+        self,
+        *,
+        max_prepared: int = 50,
+        copy_of: Server | None = None,
+        standby: bool = False,
+        in_memory: bool = False,
     ) -> None:
         self._programs = programs()
         self._as = as_server_user()
-        self.folder = _new_folder()
+        self.folder = _new_folder(memory_folder() if in_memory else None)
         self._max_prepared = max_prepared
         if copy_of is not None:
             options = ["-N", "--checkpoint=fast", "--no-manifest", *(["-R"] if standby else [])]

@@ -7,7 +7,6 @@ select some.
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from functools import cache
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -27,20 +26,21 @@ def server_of() -> Iterator[Callable[[str], Any]]:
 
         @cache
         def server(kind: str) -> Any:
-            made = servers.Server() if kind == "postgres" else mysql_server.Server(kind)
-            return started.enter_context(closing(made))
+            if kind == "postgres":
+                return started.enter_context(closing(servers.Server(in_memory=True)))
+            return started.enter_context(closing(mysql_server.Server(kind)))
 
         yield server
 
 
 @pytest.fixture
-def new_database(server_of: Callable[[str], Any], tmp_path: Path) -> Iterator[Callable[..., Any]]:
+def new_database(server_of: Callable[[str], Any]) -> Iterator[Callable[..., Any]]:
     """Provide a function that creates a database of a kind, by default on the shared server."""
     with ExitStack() as created:
 
         def create(kind: str, server: Any = None) -> Database:
             if kind == "sqlite":
-                return created.enter_context(closing(Sqlite(tmp_path)))
+                return created.enter_context(closing(Sqlite()))
             made = (Postgres if kind == "postgres" else MySql)(server or server_of(kind))
             return created.enter_context(closing(made))
 

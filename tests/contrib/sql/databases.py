@@ -10,16 +10,18 @@ from __future__ import annotations
 
 import sqlite3
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, suppress
 from importlib import import_module
 from itertools import count
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, ClassVar
 
 import pytest
 
 from tests.contrib.harness import packages
+from tests.contrib.harness.servers import memory_folder
 
 KINDS = "postgres", "mysql", "mariadb", "sqlite"
 ASYNC_DRIVERS = "asyncpg", "psycopg_async", "asyncmy", "aiomysql", "aiosqlite"
@@ -33,9 +35,22 @@ def on(*kinds: str) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("database", kinds, indirect=True)
 
 
-def through(*cases: str) -> pytest.MarkDecorator:
-    """Run a test with `database` and `variant` from each case, such as "mysql asyncmy session"."""
-    values = [pytest.param(*case.partition(" ")[::2], id=case.strip()) for case in cases]
+def through(*cases: str, deferred: Collection[str] = ()) -> pytest.MarkDecorator:
+    """Run a test with `database` and `variant` from each case, such as "mysql asyncmy session".
+
+    Args:
+        deferred: those of the cases that `.ci/run` leaves to `.ci/long`.
+    """
+    unknown = set(deferred) - {case.strip() for case in cases}
+    assert not unknown, f"these deferred cases are not among the test's: {unknown}"
+    values = [
+        pytest.param(
+            *case.partition(" ")[::2],
+            id=case.strip(),
+            marks=pytest.mark.before_release if case.strip() in deferred else (),
+        )
+        for case in cases
+    ]
     return pytest.mark.parametrize(("database", "variant"), values, indirect=["database"])
 
 
@@ -203,7 +218,9 @@ class Postgres(Database):
     def __init__(self, server: Any) -> None:
         super().__init__(server)
         with server.connect(autocommit=True) as admin:
-            admin.execute(f"create database {self.name}")
+            # From version 15 on, the default is slower: it writes each copied page to the WAL.
+            strategy = "strategy file_copy" if admin.info.server_version >= 150_000 else ""
+            admin.execute(f"create database {self.name} {strategy}")
 
     def _connect(self, driver: str, *, autocommit: bool, **options: Any) -> Any:
         address = {"host": str(self.server.folder), "user": "postgres", **options}
@@ -230,9 +247,10 @@ class Postgres(Database):
 
     def close(self) -> None:
         super().close()
-        for (gid,) in self.do(f"select gid from pg_prepared_xacts where database = '{self.name}'"):
-            self.do(f"rollback prepared '{gid}'")
+        query = f"select gid from pg_prepared_xacts where database = '{self.name}'"
         with self.server.connect(autocommit=True) as admin:
+            for (gid,) in execute(admin, query):
+                self.do(f"rollback prepared '{gid}'")
             admin.execute(f"drop database {self.name} with (force)")
 
 
@@ -283,15 +301,18 @@ class MySql(Database):
 
 
 class Sqlite(Database):
-    """A SQLite file. Any thread may use its connections."""
+    """A SQLite file, in memory if possible. Any thread may use its connections."""
 
     kind = "sqlite"
     drivers = "pysqlite", "aiosqlite"
     scheme = "sqlite"
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self) -> None:
         super().__init__(None)
-        self.name = str(folder / f"{self.name}.sqlite3")
+        folder = TemporaryDirectory(
+            prefix="sqlite-", dir=memory_folder(), ignore_cleanup_errors=True
+        )
+        self.name = str(Path(self._opened.enter_context(folder), f"{self.name}.sqlite3"))
 
     def _connect(self, driver: str, *, autocommit: bool, **options: Any) -> Any:
         options = {"timeout": 60, "check_same_thread": False, **options}
