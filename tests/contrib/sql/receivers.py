@@ -1,5 +1,6 @@
 """A receiver of the outbox's messages, and recovery that skips its pauses."""
 
+import threading
 from collections.abc import Iterator
 from typing import Any
 
@@ -10,7 +11,7 @@ from raftcoord.contrib import sql
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
 from tests.contrib.postgres.participants import serving
-from tests.contrib.sql.databases import Database
+from tests.contrib.sql.databases import Database, execute
 
 
 class Outbox:
@@ -33,6 +34,7 @@ class Outbox:
         self.urls: dict[str, str] = {}
         self.seen: list[Any] = []
         self.failing: set[Any] = set()
+        self._of_thread = threading.local()
         sql.setup(self.db)
 
     def handle(self, message: Message) -> sql.StepResponse:
@@ -56,10 +58,16 @@ class Outbox:
         return key
 
     def rows(self, columns: str = "1") -> list[tuple[Any, ...]]:
-        return self.database.do(f"select {columns} from {self.table}")
+        return self._do(f"select {columns} from {self.table}")
 
     def update(self, change: str) -> None:
-        self.database.do(f"update {self.table} set {change}")
+        self._do(f"update {self.table} set {change}")
+
+    def _do(self, statement: str) -> list[tuple[Any, ...]]:
+        """Act like `Database.do`, but keep the connection: PostgreSQL forks for each new one."""
+        if not hasattr(self._of_thread, "connection"):
+            self._of_thread.connection = self.database.connect("autocommit")
+        return execute(self._of_thread.connection, statement)
 
     def age_first_attempts(self, seconds: int) -> None:
         unit = " * interval '1 second'" if self.is_postgres else ""

@@ -182,14 +182,14 @@ class Program:
             event.remove(self._session, "after_commit", self._on_commit)
 
 
-def history_of(database, engine, seed, block, *, is_bound):
-    database.do("delete from items")
+def history_of(observer, engine, seed, block, *, is_bound):
+    execute(observer, "delete from items")
     with ExitStack() as stack:
         bind = stack.enter_context(engine.connect()) if is_bound else engine
         program = Program(seed, stack.enter_context(Session(bind, autoflush=False)))
         for _ in range(ATTEMPTS):
             program.attempt(block, is_plain=block is plain, is_bound=is_bound)
-            program.history.append(database.do("select * from items order by id"))
+            program.history.append(execute(observer, "select * from items order by id"))
     return program.history
 
 
@@ -209,9 +209,10 @@ def test_random_programs_end_as_in_plain_transactions(
     database, engine, raftcoord_client, kind, is_bound, seeds
 ):
     block = in_step if kind == "step" else in_transaction(raftcoord_client)
+    observer = database.connect("autocommit")
     for seed in seeds:
-        expected = history_of(database, engine, seed, plain, is_bound=is_bound)
-        assert history_of(database, engine, seed, block, is_bound=is_bound) == expected, seed
+        expected = history_of(observer, engine, seed, plain, is_bound=is_bound)
+        assert history_of(observer, engine, seed, block, is_bound=is_bound) == expected, seed
 
 
 @on("postgres")
