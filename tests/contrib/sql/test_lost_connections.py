@@ -41,6 +41,20 @@ ASYNCHRONOUS = (
 WITH_ORM = [each for each in BLOCKING + ASYNCHRONOUS if len(each.split()) > 2 or "django" in each]
 """These cases have a pool."""
 
+# A whole transaction has many statements, so its two tests share the cases in the full build. Each
+# case runs in at least one of them, and the one with a key has the errors of every driver.
+ONLY_WITH_KEY = (
+    *("postgres psycopg session", "postgres asyncpg session"),
+    *("postgres psycopg_async session begin", "mariadb pymysql", "mariadb pymysql session"),
+    *("mariadb mysqlconnector session", "mariadb django", "mysql aiomysql"),
+)
+ONLY_WITHOUT_KEY = (
+    *("postgres psycopg", "postgres psycopg connection begin"),
+    *("mysql pymysql connection", "mariadb mysqldb session begin"),
+    *("postgres asyncpg session begin autocommit", "postgres psycopg_async"),
+    "mariadb aiomysql connection begin",
+)
+
 
 @pytest.fixture
 def cutter(database):
@@ -58,7 +72,7 @@ def unfinished(client):
     return [each for state in states for each in listed(client, state)]
 
 
-@through(*BLOCKING, *ASYNCHRONOUS)
+@through(*BLOCKING, *ASYNCHRONOUS, deferred=ONLY_WITH_KEY)
 def test_transaction(bank, variant, cutter, raftcoord_cluster):
     bank.other.do("create table effects (action text)")
     committed = []
@@ -104,7 +118,7 @@ def test_transaction(bank, variant, cutter, raftcoord_cluster):
     assert unfinished(bank.client) == []
 
 
-@through(*BLOCKING, *ASYNCHRONOUS)
+@through(*BLOCKING, *ASYNCHRONOUS, deferred=ONLY_WITHOUT_KEY)
 def test_transaction_with_a_key(bank, variant, cutter, raftcoord_cluster, monkeypatch):
     """Each attempt is repeated. A caller needs to know only the library's exceptions."""
     monkeypatch.setattr(handover, "DELAY", 0)
@@ -183,7 +197,7 @@ def test_branch(bank, variant, cutter):
     assert (bank.database.server.prepared(), unfinished(client)) == ([], [])
 
 
-@through(*WITH_ORM, "postgres psycopg2 session")
+@through(*WITH_ORM, "postgres psycopg2 session", deferred=["mariadb pymysql session"])
 def test_step(database, variant, cutter, raftcoord_cluster):
     """The leader repeats a request that has failed, so only a success must be final."""
 
@@ -207,7 +221,11 @@ def test_step(database, variant, cutter, raftcoord_cluster):
     assert numbers(database) == list(range(attempts + 1))
 
 
-@through(*(each for each in WITH_ORM if "begin" not in each), "postgres psycopg2 session")
+@through(
+    *(each for each in WITH_ORM if "begin" not in each),
+    "postgres psycopg2 session",
+    deferred=["mariadb pymysql session"],
+)
 def test_fence_and_send(database, variant, cutter, raftcoord_cluster):
     succeeded = []
 
