@@ -244,22 +244,31 @@ class Canceller:
                 asyncio.get_running_loop().call_soon(self._cancel)
 
 
-each_cancellation = pytest.mark.parametrize(
-    ("database", "variant", "other", "mode"),
-    [
-        ("mariadb", "asyncmy session", "asyncpg session", "once"),
-        ("mariadb", "asyncmy session", "asyncpg session", "repeated"),
-        ("mariadb", "asyncmy", "asyncpg session begin", "without grace"),
-        ("mysql", "aiomysql session begin", "psycopg_async session", "repeated"),
-        ("mysql", "aiomysql connection", "psycopg_async", "without grace"),
-        ("mariadb", "aiomysql", "asyncpg pool", "repeated"),
-        ("postgres", "psycopg_async", "asyncpg pool", "once"),
-    ],
-    indirect=["database"],
+ONE_FOR_EACH_MODE = (
+    ("postgres", "psycopg_async", "asyncpg pool", "once"),
+    ("mysql", "aiomysql session begin", "psycopg_async session", "repeated"),
+    ("mariadb", "asyncmy", "asyncpg session begin", "without grace"),
+)
+"""These cases have each server, each driver and each mode."""
+FURTHER_PAIRS = (
+    ("mariadb", "asyncmy session", "asyncpg session", "once"),
+    ("mariadb", "asyncmy session", "asyncpg session", "repeated"),
+    ("mysql", "aiomysql connection", "psycopg_async", "without grace"),
+    ("mariadb", "aiomysql", "asyncpg pool", "repeated"),
 )
 
 
-@each_cancellation
+def each_cancellation(deferred=()):
+    """Run a test with each of the cases above. The deferred ones are `before_release`."""
+    cases = [
+        pytest.param(*case, marks=pytest.mark.before_release if case in deferred else ())
+        for case in (*ONE_FOR_EACH_MODE, *FURTHER_PAIRS)
+    ]
+    names = "database", "variant", "other", "mode"
+    return pytest.mark.parametrize(names, cases, indirect=["database"])
+
+
+@each_cancellation()
 def test_cancellation_at_every_await(bank, variant, other, mode, raftcoord_cluster, monkeypatch):
     """Without grace, the cancellation also interrupts the commit and the clean-up."""
     if mode == "without grace":
@@ -316,7 +325,7 @@ def test_cancellation_at_every_await(bank, variant, other, mode, raftcoord_clust
     assert len(committed) > 5, "some transactions commit although they were cancelled"
 
 
-@each_cancellation
+@each_cancellation(deferred=FURTHER_PAIRS)
 def test_repeat_with_a_key_after_a_cancellation_at_every_await(
     bank, variant, other, mode, raftcoord_cluster, monkeypatch
 ):
