@@ -32,10 +32,9 @@ from tests.contrib.sql.sagas.shop import (
 from tests.released import V0_7_0, released_build
 
 on_sqlite = through("sqlite", "sqlite async")
-on_servers = through(
-    *("postgres", "postgres asyncpg"), *("mysql", "mysql asyncmy"), *("mariadb", "mariadb aiomysql")
-)
-each_mode = pytest.mark.parametrize("mode", ["by id", "waiting"])
+ON_SERVERS = "postgres", "postgres asyncpg", "mysql", "mysql asyncmy", "mariadb", "mariadb aiomysql"
+MODES = "by id", "waiting"
+each_mode = pytest.mark.parametrize("mode", MODES)
 
 
 @pytest.fixture(autouse=True)
@@ -140,17 +139,16 @@ def test_the_points_surround_each_function_and_each_write(shop):
     assert found == {Point(when, each) for when in ("before", "after") for each in subjects}
 
 
-def fault_cases():
+def fault_cases(faults):
     """Yield all combinations. Each pair of a fault, a mode and a variant is in the full build."""
-    choices = FAULTS, ("by id", "waiting"), ("", "async")
-    for choice in product(*map(enumerate, choices)):
+    for choice in product(*map(enumerate, (faults, MODES, ("", "async")))):
         indexes, values = zip(*choice, strict=True)
         marks = pytest.mark.before_release if sum(indexes) % 2 else ()
         yield pytest.param(*values, marks=marks)
 
 
 @on("sqlite")
-@pytest.mark.parametrize(("fault", "mode", "variant"), list(fault_cases()))
+@pytest.mark.parametrize(("fault", "mode", "variant"), list(fault_cases(FAULTS)))
 def test_fault_at_each_point(shop, fault):
     reasons = set()
     for _ in each_order(shop, FAULTS[fault], STORIES):
@@ -192,9 +190,10 @@ def test_fault_around_the_step_that_claims_the_next_run(shop):
             assert "timeout" in name or "ship" in shop.effects(), shop.order
 
 
-@on_sqlite
-@each_mode
-@pytest.mark.parametrize("fault", [die, lose_message, freeze])
+@on("sqlite")
+@pytest.mark.parametrize(
+    ("fault", "mode", "variant"), list(fault_cases([die, lose_message, freeze]))
+)
 def test_payment_is_refunded_if_another_attempt_has_refused(shop, fault):
     refunded = 0
     for _ in each_order(shop, fault, CHANGING_PROVIDERS, lambda point: "charge" in point.subject):
@@ -210,7 +209,7 @@ def is_near_a_commit(point):
     return point.subject in WITH_DB if point.when == "after" else point.is_write and is_reported
 
 
-@on_servers
+@through(*ON_SERVERS, deferred=["mysql", "mariadb aiomysql"])
 def test_fault_around_each_commit_of_a_server(shop):
     stories = {name: story._replace(failing=None) for name, story in STORIES.items()}
     for fault in die, FAULTS["death and timeout"]:
@@ -222,7 +221,7 @@ def test_fault_around_each_commit_of_a_server(shop):
         assert reached >= {*WITH_DB, "votes reserve", "acks reserve", "acks (on_commit) ship"}
 
 
-@on_servers
+@through(*ON_SERVERS, deferred=["mariadb"])
 def test_connection_lost_at_each_statement_of_a_commit(database, tables, variant):
     with ExitStack() as stack:
         cutter = stack.enter_context(closing(Cutter(database)))
