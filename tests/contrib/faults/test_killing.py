@@ -7,7 +7,14 @@ import pytest
 from tests.contrib.faults import killing
 
 
-@pytest.mark.parametrize("kind", killing.KINDS)
+# The east database is always PostgreSQL, and the other two tests have MariaDB in the west.
+@pytest.mark.parametrize(
+    "kind",
+    [
+        pytest.param(kind, marks=() if kind == "mysql" else pytest.mark.before_release)
+        for kind in killing.KINDS
+    ],
+)
 def test_no_money_is_lost_under_faults(kind: str, tmp_path: Path) -> None:
     counts = killing.run(tmp_path, kind, transfers=100, faults=len(killing.FAULTS), seed=7)
     assert all(counts["faults that met a prepared part"][str(each)] for each in killing.FAULTS)
