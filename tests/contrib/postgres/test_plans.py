@@ -18,7 +18,7 @@ from raftcoord.contrib.sql.identity import prefix_of
 from raftcoord.testing import MemoryCluster
 from tests.contrib.harness.servers import Server
 from tests.contrib.sql.backlogs import limit_windows
-from tests.released import RELEASES, V0_3_0, V0_4_0, released_build
+from tests.released import RELEASES, V0_3_0, V0_4_0, V0_6_0, V0_7_0, released_build
 
 ROWS, BATCH = 4_000, 10
 TABLES = "raftcoord.branches", "raftcoord.steps", "raftcoord.outbox"
@@ -35,9 +35,17 @@ def dsn(preparing: Server) -> str:
 
 SCHEMAS = [release for release in RELEASES[1:] if release not in (V0_3_0, V0_4_0)]
 """The releases with their own `SETUP`. The omitted ones have that of 0.2.0."""
+REPEATED = V0_6_0, V0_7_0
+"""The releases with the `SETUP` of 0.8.0."""
 
 
-@pytest.fixture(params=[*SCHEMAS, None], ids=lambda one: one.commit if one else "current")
+@pytest.fixture(
+    params=[
+        pytest.param(one, marks=pytest.mark.before_release if one in REPEATED else ())
+        for one in (*SCHEMAS, None)
+    ],
+    ids=lambda one: one.commit if one else "current",
+)
 def db(dsn: str, request: pytest.FixtureRequest) -> Iterator[Connection]:
     """Provide a connection to empty tables, which one of the builds has created."""
     setup = postgres.SETUP
