@@ -17,9 +17,16 @@ from raftcoord.commands import KeyBounds
 from tests import debian
 from tests.contrib.etcd.helpers import Administrator
 from tests.contrib.etcd.nodes import etcd_nodes
+from tests.contrib.harness.mysql_server import CACHE
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 GO_LIBRARIES = Path("/usr/share/gocode")
+QUICK_BUILD = (
+    "-gcflags=all=-N -l -dwarf=false",
+    "-gcflags=std=",  # any flag would recompile the standard library, which Debian has compiled
+    "-ldflags=-s -w",
+)
+"""Options of `go build` that omit optimizations and debug information."""
 
 
 def find_etcdctl():
@@ -95,8 +102,15 @@ def build(name, tmp_path_factory):
         "golang-go golang-etcd-server-dev",
     )
     source = Path(__file__).parent / "scripts" / f"{name}.go"
-    variables = {"GO111MODULE": "off", "GOPATH": GO_LIBRARIES, "HOME": folder, "CGO_ENABLED": "0"}
-    command = [go, "build", "-gcflags=all=-N -l", "-o", folder / name, source]  # is quicker
+    variables = {
+        "GO111MODULE": "off",
+        "GOPATH": GO_LIBRARIES,
+        "CGO_ENABLED": "0",
+        "GOCACHE": CACHE / "go",
+        "GOGC": "400",  # the compiler then collects garbage less often
+        "HOME": folder,
+    }
+    command = [go, "build", *QUICK_BUILD, "-o", folder / name, source]
     subprocess.run(command, env=variables, check=True)
     return folder / name
 

@@ -84,5 +84,6 @@ def test_go_client(url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         " --global-property apiTests=false,apiDocs=false,modelDocs=false",
     )
     monkeypatch.setenv("GOFLAGS", "'-gcflags=all=-N -l -dwarf=false'")
+    monkeypatch.setenv("GOGC", "400")  # the compiler then collects garbage less often
     run(tmp_path, "go", "mod init scenario")
     assert_results(run(tmp_path, "go", f"run scenario.go {url}"))
