@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import subprocess
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from raftcoord.consensus.storage import segments
+from raftcoord.local.http import request
 from tests.cluster.harness import LocalCluster, wait_for
 from tests.cluster.load import Load, ask, judged, number_of
 
@@ -66,6 +68,13 @@ def test_a_follower_that_was_left_behind_is_caught_up_by_a_snapshot(cluster: Loc
     judged(cluster, load)
 
 
+def reads_of(cluster: LocalCluster, lock: str) -> list[int]:
+    """Return the token of a lock's holder from each node that serves the read."""
+    ports = range(cluster.port, cluster.port + 3)
+    replies = (asyncio.run(request(port, "GET", f"/v1/locks/{lock}", timeout=10)) for port in ports)
+    return [reply.body["holders"][0]["token"] for reply in replies if reply.status == 200]
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="a small disk is mounted by root")
 def test_a_full_disk_stops_writes_with_a_reason_and_recovers(cluster: LocalCluster) -> None:
     cluster.folder.mkdir()
@@ -76,14 +85,15 @@ def test_a_full_disk_stops_writes_with_a_reason_and_recovers(cluster: LocalClust
     try:
         (cluster.folder / "settings.toml").write_text("[raft]\nsegment_bytes = 65536\n")
         cluster.up()
-        token = ask(cluster.port, "POST", "/v1/locks/first/acquire", {"owner": "me", "ttl": 600})
+        grant = ask(cluster.port, "POST", "/v1/locks/first/acquire", {"owner": "me", "ttl": 600})
+        token = grant["token"]
         with filler.open("wb", buffering=0) as file, contextlib.suppress(OSError):
             while True:
                 file.write(bytes(1 << 16))
         load = Load(cluster, callers=8, meta="x" * 1000)
         wait_for(lambda: load.full, "a refusal because the disk is full")
-        held = ask(cluster.port + 1, "GET", "/v1/locks/first")["holders"]
-        assert held[0]["token"] == token["token"]
+        # A node whose disk was full one entry earlier than the others' is left behind.
+        wait_for(lambda: reads_of(cluster, "first").count(token) >= 2, "a majority to serve reads")
 
         filler.unlink()
         load.more()
