@@ -158,7 +158,7 @@ def _measure(options: argparse.Namespace) -> Results:
     if options.manual:
         _require_for_manual(against)
         cases = manual.cases()
-        only = options.only or [name for name in NAMES if name in cases or name in PARTS]
+        only = options.only or [name for name in NAMES if name in cases or name in manual.PARTS]
         # The scenarios outside the rounds keep their own repetitions: an overload takes 15 s.
         scenarios = [Selected(ALL[name], cases.get(name)) for name in only if name in ALL]
     else:

@@ -102,6 +102,8 @@ SCENARIOS: dict[str, set[str] | None] = {
     "overload": {"300 % of capacity", "impatient callers"},
 }
 """Scenario whose own table the page shows → the labels of the cases in it; None for all."""
+PARTS = ("orders", "pollers", "partitions")
+"""The benchmarks of `bench.parts` whose tables the page shows."""
 OMITTED = {
     "overload": ("±", "p50 ms", "p99 ms", "refused", "rounds", "ratio", "range", f"for {OURS}"),
     **dict.fromkeys(("transactions", "sagas"), ("±", "CPU µs", "rounds")),

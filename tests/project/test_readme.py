@@ -104,11 +104,12 @@ def speeds(page: str) -> list[tuple[str, str]]:
 def test_readme_quotes_the_measured_rates_and_one_that_we_lose() -> None:
     page = (ROOT / "docs/internals/performance.md").read_text()
 
-    def cells(row: str, count: int) -> tuple[str, ...]:
-        return re.search(rf"\| {row}" + count * r" \| ([\d,.]+)~?", page).groups()
+    def rows(label: str) -> list[tuple[str, str]]:
+        return re.findall(rf"\| {label} \| ([\d,.]+)~? \| ([\d,.]+)~? \|", page)
 
-    sagas = cells(r"1,000 due \| raftcoord", 1) + cells(r"1,000 due \| DBOS", 1)
-    measured = [cells("production, 64", 2), cells("get, native", 2), sagas, cells("1 thread", 2)]
+    # The first label is in two tables: beside etcd, and beside Redis.
+    labels = "1 thread, new names", "64 tasks, new names", "three steps, 150 at once", "get, native"
+    measured = [row for label in labels for row in rows(label)]
     assert speeds("README.md") == measured
     rates = [[float(cell.replace(",", "")) for cell in row] for row in measured]
     assert any(ours < theirs for ours, theirs in rates)
