@@ -26,9 +26,12 @@ if TYPE_CHECKING:
     default="-",
     help="Replace this file atomically; only its owner can read it. Default: stdout.",
 )
+@click.option(
+    "--skip-non-utf8", is_flag=True, help="Omit keys whose names are not UTF-8. Default: fail."
+)
 @click.option("--json", "as_json", is_flag=True, help="With --output, print the result as JSON.")
 @with_client
-def export_keys(client: Client, prefix: str, file: str, as_json: bool) -> None:
+def export_keys(client: Client, prefix: str, file: str, skip_non_utf8: bool, as_json: bool) -> None:
     """Export the keys with a prefix, all at one version, for `key import`.
 
     The output is JSON, with each key's value and remaining ttl. Ephemeral keys are marked. If your
@@ -39,7 +42,7 @@ def export_keys(client: Client, prefix: str, file: str, as_json: bool) -> None:
 
     if not file:  # probably an unset shell variable
         raise click.UsageError("--output is empty. Give a file, or - for stdout.")
-    found, version = exporting.collect(client, prefix)
+    found, version = exporting.collect(client, prefix, skip_non_utf8=skip_non_utf8)
     content = formats.render(found, prefix=prefix, version=version)
     result = f"{records.counted(len(found))} at version {version}"
     if is_stream(file):

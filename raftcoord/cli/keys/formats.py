@@ -9,6 +9,7 @@ import json
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from decimal import Decimal, InvalidOperation
 from typing import Any, Final, NamedTuple
 
 import click
@@ -66,6 +67,10 @@ class _EtcdRange(Struct, forbid_unknown_fields=True):
     kvs: list[Any] = []
     more: bool = False
     count: int = 0
+
+
+class _Rounded(Exception):
+    """Raised for a JSON number that would be stored with another value."""
 
 
 class Contents(NamedTuple):
@@ -133,10 +138,26 @@ def _load(data: bytes) -> Any:
         text = inputs.decode(data)
         if not text.strip():
             raise _rejected("the file is empty; the command that was to write it may have failed")
-        return json.loads(text)  # unlike msgspec, it names the line of an error
+        return _load_exactly(text)
+    except _Rounded as error:
+        raise _rejected(f"{error}; shorten it, or put it in quotes") from None
     except (ValueError, RecursionError) as error:
         problem = f"the file is incomplete or not JSON ({error})"
         raise _rejected(f"{problem}; expected the output of {_SOURCES}") from None
+
+
+def _load_exactly(text: str) -> Any:
+    """Parse JSON, but raise _Rounded if a float cannot keep one of its numbers."""
+    return json.loads(text, parse_float=_exact_float)  # unlike msgspec, it names an error's line
+
+
+def _exact_float(text: str) -> float:
+    """Return a float that prints as the same number. Its spelling may differ: 19.90 is 19.9."""
+    number = float(text)
+    with suppress(InvalidOperation):  # the exponent is too large even for a Decimal
+        if Decimal(text) == Decimal(repr(number)):
+            return number
+    raise _Rounded(f"the number {text:.100} would be rounded to {number!r}")
 
 
 def _rejected(problem: str) -> Malformed:
@@ -154,6 +175,7 @@ class _Reader:
         self._ephemeral: list[str] = []
         self._folders: list[str] = []
         self._flagged: list[str] = []
+        self._kept_as_text: list[str] = []
 
     def recognize(self, document: Any) -> tuple[list[Any], Callable[[Any], None]]:
         """Return a file's entries, and the method that reads one.
@@ -204,7 +226,7 @@ class _Reader:
             return
         if entry.flags:
             self._flagged.append(entry.key)
-        self._add(self._foreign(entry.key, entry.value))
+        self._add(self._foreign(entry.key, entry.value or b""))
 
     def _read_etcd(self, fields: Any) -> None:
         entry = convert(fields, _EtcdEntry)
@@ -212,10 +234,21 @@ class _Reader:
         if entry.lease and self._ephemeral_ttl is None:
             self._ephemeral.append(key)  # even if its value does not suit --as, like a lock's
         else:
-            self._add(self._foreign(key, entry.value)._replace(ephemeral=bool(entry.lease)))
+            record = self._foreign(key, entry.value or b"")
+            self._add(record._replace(ephemeral=bool(entry.lease)))
 
-    def _foreign(self, key: str, data: bytes | None) -> Record:
-        value = from_bytes(data or b"", None if self._form == "auto" else self._form or "bytes")
+    def _foreign(self, key: str, data: bytes) -> Record:
+        value = from_bytes(data, None if self._form == "auto" else self._form or "bytes")
+        if isinstance(value, float | dict | list):
+            text = inputs.decode(data)
+            try:
+                _load_exactly(text)
+            except _Rounded as error:
+                if self._form == "json":
+                    advice = "--as auto keeps such a value as text"
+                    raise Malformed(f"{error}; {advice}", field="value") from None
+                self._kept_as_text.append(key)
+                value = text
         return Record(key, value, is_untyped=self._form is None)
 
     def _add(self, record: Record) -> None:
@@ -250,5 +283,8 @@ class _Reader:
             notes.append(f"skipping {named(self._folders)}: raftcoord needs no keys for folders")
         if self._flagged:
             notes.append(f"dropping Consul's flags of {named(self._flagged)}: raftcoord has none")
+        if self._kept_as_text:
+            reason = "JSON values would round a number"
+            notes.append(f"importing {named(self._kept_as_text)} as text, because {reason}")
         skipped = len(self._ephemeral) + len(self._folders)
         return Contents(list(self._puts.values()), skipped, notes)
