@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from itertools import chain
 from operator import itemgetter
-from typing import Annotated
+from typing import Annotated, Any
 
 from msgspec import Raw
 
@@ -164,7 +164,7 @@ async def list_keys(context: AppContext, request: Request, params: _List) -> Res
 
     def build_body() -> schemas.Keys:
         if _stored_bytes(rows) <= SMALL_ROWS:
-            entries = list(map(show, rows[:size]))
+            entries: list[Any] = list(map(show, rows[:size]))
             cursor = None
         else:
             entries, cursor = page(rows, size, itemgetter(0), show, unshown_bytes)
