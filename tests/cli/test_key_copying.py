@@ -293,10 +293,11 @@ def test_import_of_etcd_keeps_bytes_and_skips_leases(shell: Shell) -> None:
     assert lifetimes(shell)["a/leased"] == pytest.approx(3_600, abs=600)
 
 
-def test_etcd_file_without_values_needs_a_format(shell: Shell) -> None:
+def test_etcd_file_without_values_needs_its_own_option(shell: Shell) -> None:
     text = HEADER + ',"kvs":[{"key":"YQ==","version":1}],"count":1}'
     assert "--keys-only" in load(shell, text, code=64).stderr
-    assert counts(shell, text, "--as", "bytes") == {"created": 1}
+    assert "--keys-only" in load(shell, text, "--as", "bytes", "--overwrite", code=64).stderr
+    assert counts(shell, text, "--all-empty") == {"created": 1}
 
 
 def test_import_of_consul_skips_folders_and_drops_flags(shell: Shell) -> None:
@@ -525,6 +526,7 @@ def test_repeat_completes_an_import_into_a_full_cluster(shell: Shell) -> None:
     written = len(stored(shell))
     assert 0 < written < 16
     assert f"at least {written} of 16 keys" in error
+    assert "before a client changes or deletes" in error
     shell("budget", "set", "--keys", "default")
     assert counts(shell, export_with(values)) == {"created": 16 - written, "unchanged": written}
 

@@ -108,14 +108,17 @@ def render(records: Sequence[Record], *, prefix: str, version: int) -> Iterator[
     yield b"\n]}\n"
 
 
-def parse(data: bytes, *, form: str | None, ephemeral_ttl: float | None) -> Contents:
+def parse(
+    data: bytes, *, form: str | None, ephemeral_ttl: float | None, all_empty: bool
+) -> Contents:
     """Check a whole file, and name its first invalid entries on stderr. Raises Malformed.
 
     Args:
         form: the option `--as`; None if it was not given.
         ephemeral_ttl: seconds for which to import ephemeral keys; None to skip them.
+        all_empty: accept a file of etcdctl that has no value.
     """
-    reader = _Reader(form, ephemeral_ttl)
+    reader = _Reader(form, ephemeral_ttl, all_empty=all_empty)
     try:
         entries, read = reader.recognize(_load(data))
     except ValidationError as error:
@@ -167,8 +170,9 @@ def _rejected(problem: str) -> Malformed:
 class _Reader:
     """Collector of the entries of one file. For the arguments, see `parse`."""
 
-    def __init__(self, form: str | None, ephemeral_ttl: float | None) -> None:
+    def __init__(self, form: str | None, ephemeral_ttl: float | None, *, all_empty: bool) -> None:
         self._form = form
+        self._all_empty = all_empty
         self._ephemeral_ttl = ephemeral_ttl
         self._has_base64_names = False
         self._puts: dict[str, Put] = {}
@@ -202,10 +206,10 @@ class _Reader:
             part = f"the file has only {len(found.kvs)} of etcd's {found.count} keys"
             raise _rejected(f"{part}; run `etcdctl get` without --limit and --count-only")
         lacks_values = all(isinstance(entry, dict) and "value" not in entry for entry in found.kvs)
-        if found.kvs and lacks_values and self._form is None:
+        if found.kvs and lacks_values and not self._all_empty:
             raise _rejected(
-                "the file has no values; run `etcdctl get` without --keys-only, or pass --as bytes"
-                " if all values are really empty"
+                "the file has no values; run `etcdctl get` without --keys-only, or pass"
+                " --all-empty if all values are really empty"
             )
         return found.kvs
 
