@@ -2,14 +2,17 @@
 
 import asyncio
 import copy
+import math
 from contextlib import asynccontextmanager, closing
 
 import pytest
 
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.contrib import sql
+from raftcoord.contrib.sql import identity
 from raftcoord.errors import GuardFailed
 from tests.contrib.harness.helpers import absent_standby
+from tests.contrib.harness.parts import dying_after_the_decision
 from tests.contrib.harness.servers import Bouncer
 from tests.contrib.sql.cutting import Cutter
 from tests.contrib.sql.databases import is_async, on
@@ -89,6 +92,42 @@ def test_acknowledgements_are_sent_together(bank, monkeypatch):
     order = [event for event, target in events if target.endswith("/acks")]
     assert order == ["sent", "sent", "answered", "answered"]
     assert bank.state(begun.id) == "finished"
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_session_fetches_the_identity_once(database, raftcoord_cluster, monkeypatch, driver):
+    request, targets = ClusterConnection.request, []
+
+    async def record(connection, method, target, *arguments, **options):
+        targets.append(target)
+        return await request(connection, method, target, *arguments, **options)
+
+    async def main(client):
+        async with opened(database, driver) as program:
+            for _ in "fetches", "counts":
+                targets.clear()
+                async with transaction(client, program):
+                    pass
+        verbs = [target.rpartition("/")[2] for target in targets]
+        assert [verb for verb in verbs if verb != "keepalive"] == ["transactions", "votes", "acks"]
+
+    monkeypatch.setattr(identity, "MAX_AGE", math.inf)
+    monkeypatch.setattr(ClusterConnection, "request", record)
+    serve(raftcoord_cluster, driver, main)
+
+
+@pytest.mark.parametrize("cause", ["session", "age"])
+def test_part_gets_the_new_identity(bank, raftcoord_cluster, monkeypatch, cause):
+    """A new cluster lacks the ring and the sessions. An operator can delete only the ring."""
+    monkeypatch.setattr(identity, "MAX_AGE", math.inf if cause == "session" else 0)
+    with sql.transaction(bank.client, {"east": bank.east}):
+        pass
+    bank.client._core.request("DELETE", "/v1/rings/raftcoord%2Fidentity")
+    if cause == "session":
+        raftcoord_cluster.end_sessions()
+    with dying_after_the_decision(), sql.transaction(bank.client, {"east": bank.east}):
+        pass
+    assert bank.recover() == ["committed"]
 
 
 @pytest.mark.parametrize("driver", PREPARING)
