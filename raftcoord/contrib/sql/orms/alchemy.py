@@ -69,7 +69,7 @@ class Alchemy(Orm):
                 await self._call(self._roll_back)
 
     def _roll_back(self) -> None:
-        for session in alchemy_private.all_sessions():
+        for session in alchemy_private.connected_sessions():
             if self.wrapper in alchemy_private.acquired_by(session):
                 session.rollback()
         self.wrapper.rollback()

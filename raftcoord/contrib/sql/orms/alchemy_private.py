@@ -42,14 +42,26 @@ def check(connection: Any) -> None:
         enclosing(savepoint)
 
 
-def all_sessions() -> list[Any]:
-    """Return the sessions of all threads. A connection has no reference to its own."""
+def connected_sessions() -> list[Any]:
+    """Return the sessions of all threads that have acquired a `Connection`, or are bound to one.
+
+    A connection has no reference to its sessions, so each block searches several times. A server
+    may have thousands that only wait for the pool, and this loop keeps the work for those small.
+    """
     if "sqlalchemy.orm.session" not in sys.modules:
         return []
     # Not the entry of sys.modules, which another thread may still be importing.
     references = _private(import_module("sqlalchemy.orm.session"), "_sessions")
-    sessions = [reference() for reference in references.valuerefs()]
-    return [each for each in sessions if each is not None]
+    connection_class = sys.modules["sqlalchemy.engine"].Connection
+    found = []
+    for reference in references.valuerefs():
+        if (session := reference()) is None:
+            continue
+        transaction = session.get_transaction()
+        has_acquired = transaction is not None and _private(transaction, "_connections")
+        if has_acquired or isinstance(session.bind, connection_class):
+            found.append(session)
+    return found
 
 
 def acquired_by(session: Any) -> set[Any]:

@@ -19,7 +19,7 @@ from importlib import import_module
 from typing import Any
 from weakref import WeakSet
 
-from raftcoord.contrib.sql.orms.alchemy_private import acquired_by, all_sessions
+from raftcoord.contrib.sql.orms.alchemy_private import acquired_by, connected_sessions
 
 _due: WeakSet[Any] = WeakSet()
 """SQLAlchemy's transactions whose hooks are due."""
@@ -75,6 +75,6 @@ def run_if_due(wrapper: Any, *_: object) -> None:
         return
     _due.remove(wrapper.get_transaction())
     wrapper.dispatch.begin(wrapper)
-    for session in all_sessions():
+    for session in connected_sessions():
         if wrapper in acquired_by(session):
             session.dispatch.after_begin(session, session.get_transaction(), wrapper)

@@ -114,13 +114,13 @@ class Sessions:
                 self._others.pop().close()
 
     async def _call(self, method: Callable[[], None]) -> None:
-        if self._wrappers or self._sessions or self._find():
-            await alchemy.call(method, is_async=self._is_async)
+        if self._is_async and (self._wrappers or self._sessions or self._find()):
+            await alchemy.call(method, is_async=True)
         else:  # SQLAlchemy may not be installed
             method()
 
     def _find(self) -> set[Any]:
-        return {each for each in alchemy_private.all_sessions() if _uses(each, self._drivers)}
+        return {each for each in alchemy_private.connected_sessions() if _uses(each, self._drivers)}
 
     def _expire_stale(self) -> None:
         """Expire the objects of an earlier block, as its commit would, or an update could be lost.
