@@ -33,20 +33,22 @@ class PostgresParts(Parts):
 
     def __init__(self, db: Preparing) -> None:
         self._db = db
+        # asyncpg's pool lends each connection in a new proxy, which has no public name for it.
+        self._connection = getattr(db.connection, "_con", db.connection)
 
     async def check(self, *, create: bool = True) -> None:
         """Check the connection and the tables. Without `create`, missing tables raise Misused."""
         self._db.check_idle()
-        if self._db.connection not in _ready:
+        if self._connection not in _ready:
             await self._set_up(create=create)
-            with suppress(TypeError):  # asyncpg's pool lends proxies without weak references
-                _ready.add(self._db.connection)
+            with suppress(TypeError):  # another proxy may allow no weak references
+                _ready.add(self._connection)
 
     async def check_keys(self) -> None:
-        if self._db.connection not in _ready_for_keys:
+        if self._connection not in _ready_for_keys:
             await keys.create_table(self._db)
             with suppress(TypeError):  # as in `check`
-                _ready_for_keys.add(self._db.connection)
+                _ready_for_keys.add(self._connection)
 
     async def _set_up(self, *, create: bool) -> None:
         query = (

@@ -17,7 +17,7 @@ from tests.contrib.harness.servers import Bouncer
 from tests.contrib.sql.cutting import Cutter
 from tests.contrib.sql.databases import is_async, on
 from tests.contrib.sql.pollers.rounds import inserts, poll
-from tests.contrib.sql.pools import serve
+from tests.contrib.sql.pools import Pool, serve
 from tests.contrib.sql.programs import Program, effects, run
 
 pytestmark = [on("postgres"), pytest.mark.usefixtures("tables")]
@@ -63,6 +63,21 @@ def test_round_trips_of_a_keyed_transfer(proxy, raftcoord_cluster, driver, trips
             assert proxy.writes - before == trips
 
     serve(raftcoord_cluster, driver, main)
+
+
+def test_connection_of_asyncpgs_pool_is_checked_only_once(proxy, raftcoord_cluster):
+    async def main(client):
+        async with Pool(proxy.database, "asyncpg pool") as pool:
+            for key in "creates the tables", "counts":
+                async with pool.request() as program:
+                    before = proxy.writes
+                    async with transaction(client, program, key=key, request=1) as begun:
+                        await program.work(key)
+                        begun.result = key
+                    trips = proxy.writes - before
+        assert trips == 18
+
+    serve(raftcoord_cluster, "asyncpg", main)
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
