@@ -12,7 +12,7 @@ from raftcoord.client import Misused
 from raftcoord.contrib.postgres import branches, copies, keys
 from raftcoord.contrib.postgres.preparing import Preparing
 from raftcoord.contrib.postgres.schema import BRANCHES
-from raftcoord.contrib.postgres.timeouts import INSUFFICIENT_PRIVILEGE, sqlstate
+from raftcoord.contrib.postgres.timeouts import INSUFFICIENT_PRIVILEGE, UNDEFINED_TABLE, sqlstate
 from raftcoord.contrib.sql.operations.parts import Branch, Location, Parts, Unfinished, taken
 from raftcoord.errors import Malformed
 
@@ -35,16 +35,20 @@ class PostgresParts(Parts):
         self._db = db
         # asyncpg's pool lends each connection in a new proxy, which has no public name for it.
         self._connection = getattr(db.connection, "_con", db.connection)
+        self._may_create = False
+        self._uses_keys = False
 
     async def check(self, *, create: bool = True) -> None:
         """Check the connection and the tables. Without `create`, missing tables raise Misused."""
         self._db.check_idle()
+        self._may_create = create
         if self._connection not in _ready:
             await self._set_up(create=create)
             with suppress(TypeError):  # another proxy may allow no weak references
                 _ready.add(self._connection)
 
     async def check_keys(self) -> None:
+        self._uses_keys = True
         if self._connection not in _ready_for_keys:
             await keys.create_table(self._db)
             with suppress(TypeError):  # as in `check`
@@ -83,6 +87,18 @@ class PostgresParts(Parts):
             raise
 
     async def locate(self) -> Location:
+        try:
+            return await copies.locate(self._db)
+        except Exception as error:
+            if sqlstate(error) not in UNDEFINED_TABLE:
+                raise
+        # The schema was dropped after this connection's checks, for example between two tests.
+        for checked in _ready, _ready_for_keys:
+            with suppress(TypeError):  # as in `check`
+                checked.discard(self._connection)
+        await self.check(create=self._may_create)
+        if self._uses_keys:
+            await self.check_keys()
         return await copies.locate(self._db)
 
     async def is_own(self, here: Location, part: Location) -> bool:

@@ -9,7 +9,7 @@ from typing import Any, Final, LiteralString, NoReturn
 
 from raftcoord.client import Misused
 from raftcoord.contrib.postgres import blockers, schema, timeouts
-from raftcoord.contrib.postgres.timeouts import INSUFFICIENT_PRIVILEGE, sqlstate
+from raftcoord.contrib.postgres.timeouts import INSUFFICIENT_PRIVILEGE, UNDEFINED_TABLE, sqlstate
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import (
     FENCE_ALONE,
@@ -31,8 +31,6 @@ from raftcoord.contrib.sql.orms.wrappers import kind_of
 from raftcoord.errors import Malformed
 
 SERIALIZATION_FAILURE: Final = "40001"
-_UNDEFINED_TABLE: Final = "42P01", "3F000"
-"""A missing table, and a missing schema."""
 _TRANSACTION_ENDED: Final = "25P01", "25P02", "3B001"
 """No transaction, a failed one, and a missing savepoint, such as that of a SQLAlchemy session."""
 REPLICATION_WAIT: Final = "SyncRepWaitForLSN"
@@ -244,7 +242,7 @@ class Postgres(Driver):
             with self.explain_rights("runs"):
                 yield
         except Exception as error:
-            if sqlstate(error) not in _UNDEFINED_TABLE:
+            if sqlstate(error) not in UNDEFINED_TABLE:
                 raise
             raise no_table_of_runs(self.runs_table) from error
 
@@ -325,7 +323,7 @@ class Postgres(Driver):
                         after=f" || {timeouts.AFTER_FIRST_LOCK}" if each is fences[-1] else "",
                     )
         except Exception as error:
-            if sqlstate(error) in _UNDEFINED_TABLE and not self._may_lack_fences:
+            if sqlstate(error) in UNDEFINED_TABLE and not self._may_lack_fences:
                 self._may_lack_fences = True
             elif sqlstate(error) != SERIALIZATION_FAILURE:
                 raise

@@ -80,6 +80,21 @@ def test_connection_of_asyncpgs_pool_is_checked_only_once(proxy, raftcoord_clust
     serve(raftcoord_cluster, "asyncpg", main)
 
 
+@pytest.mark.parametrize("driver", PREPARING)
+@pytest.mark.parametrize("keys", [("a", "b", "c"), ("a", None, "c")], ids=["keyed", "mixed"])
+def test_checked_connection_recreates_a_dropped_schema(database, raftcoord_cluster, driver, keys):
+    async def main(client):
+        async with opened(database, driver) as program:
+            for number, key in enumerate(keys):
+                async with transaction(client, program, key=key, request=key):
+                    await program.work(str(number))
+                if number == 0:
+                    database.do("drop schema raftcoord cascade")
+
+    serve(raftcoord_cluster, driver, main)
+    assert len(effects(database)) == 3
+
+
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_round_trips_of_a_round(proxy, driver):
     async def main(program):
