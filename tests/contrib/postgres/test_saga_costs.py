@@ -53,10 +53,10 @@ def add_runs(server, saga, count):
 @pytest.mark.parametrize(
     ("driver", "empty", "one_run", "three_runs"),
     [
-        ("psycopg", 3, 16, 25),
-        ("psycopg_async", 3, 16, 25),
-        ("psycopg2", 12, 28, 37),
-        ("asyncpg", 12, 28, 37),
+        ("psycopg", 2, 14, 22),
+        ("psycopg_async", 2, 14, 22),
+        ("psycopg2", 8, 20, 28),
+        ("asyncpg", 8, 20, 28),
     ],
 )
 def test_round_trips_of_a_delivery(

@@ -113,6 +113,28 @@ def test_following_relay_reads_sooner_after_a_few_rows(backlog, monkeypatch, row
         assert [1000 * pause for pause in pauses] == pytest.approx(milliseconds, abs=1)
 
 
+@on("sqlite")
+@pytest.mark.parametrize(("delivery", "reads"), [(1, "read pause"), (0, "read read pause")])
+def test_following_relay_pauses_after_a_delivery_that_had_enough_time(
+    backlog, monkeypatch, delivery, reads
+):
+    events = []
+    clock = SimpleNamespace(monotonic=lambda: 0.0, sleep=lambda _: events.append("pause"))
+    monkeypatch.setattr(following, "time", clock)
+    monkeypatch.setattr(following, "DELIVERY", delivery)
+    batches = iter([[Mock()]])
+    jobs = Mock(run=lambda _: [], clean_up=lambda: False)
+    jobs.deliver = lambda _: events.append("read") or next(batches, [])
+    monkeypatch.setattr(recovery, "Recovery", Mock(return_value=jobs))
+    database = Mock(is_replaced=lambda: False)
+    results = following.follow(
+        backlog.client, database, backlog.db, prefix="", every=1, reported=set()
+    )
+    while "pause" not in events:
+        next(results)
+    assert events[: events.index("pause") + 1] == reads.split()
+
+
 @pytest.mark.usefixtures("_accepting")
 @pytest.mark.parametrize("kind", ["run", "message"])
 def test_row_that_commits_late_is_found(backlog, clock, monkeypatch, kind):
