@@ -90,7 +90,7 @@ def test_round_trips_of_three_steps(server, bouncer, raftcoord_client, driver):
     saga = Saga("order")
     for name in "abc":
         saga.step(insert, name=name, db=shop).undo(lambda message, db: None)
-    with costing(bouncer, most=3 * (10 if driver == "psycopg" else 11)):
+    with costing(bouncer, most=3 * 5):
         assert saga.run(raftcoord_client, {}).decision == "commit"
     engine.dispose()
     assert server.do("select participant from effects order by id") == [("a",), ("b",), ("c",)]

@@ -127,6 +127,9 @@ class Alchemy(Orm):
     async def send_end(self, verb: Literal["commit", "rollback"]) -> None:
         await self._call(getattr(self.wrapper.connection, verb))
 
+    def may_have_run_hooks(self) -> bool:
+        return begin_hooks.is_watched(self.wrapper)
+
     async def run_due_hooks(self) -> None:
         await self._call(partial(begin_hooks.run_if_due, self.wrapper))
 

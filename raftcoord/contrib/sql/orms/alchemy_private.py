@@ -9,16 +9,19 @@ an error.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from importlib import import_module
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from raftcoord.client import Misused
 
 TESTED: Final = "SQLAlchemy>=2.0.38,<2.2"
 _ENDINGS: Final = {"commit": "_commit_impl", "rollback": "_rollback_impl"}
 """The methods of `Connection` that end the driver's transaction."""
+_SAVEPOINTS: Final = {"set": "_savepoint_impl", "release": "_release_savepoint_impl"}
+"""The methods of `Connection` that send the statements of a savepoint."""
 
 
 def _private(owner: object, name: str) -> Any:
@@ -35,7 +38,7 @@ def _private(owner: object, name: str) -> Any:
 
 def check(connection: Any) -> None:
     """Raise Misused if a `Connection` or its savepoint lacks a name."""
-    for name in ("_dbapi_connection", *_ENDINGS.values()):
+    for name in ("_dbapi_connection", *_ENDINGS.values(), *_SAVEPOINTS.values()):
         _private(connection, name)
     if (savepoint := connection.get_nested_transaction()) is not None:
         name_of(savepoint)
@@ -95,6 +98,26 @@ def name_of(savepoint: Any) -> str:
 def enclosing(savepoint: Any) -> Any:
     """Return the savepoint around a connection's savepoint, or None."""
     return _private(savepoint, "_previous_nested")
+
+
+@contextmanager
+def omitting(connection: Any, verb: Literal["set", "release"], name: str) -> Iterator[None]:
+    """Keep a `Connection` from sending one statement for a savepoint, which the library sends.
+
+    Args:
+        name: that savepoint's name in SQL.
+    """
+    method = _SAVEPOINTS[verb]
+
+    def replacement(*_: object) -> str:
+        delattr(connection, method)  # a listener may begin a savepoint of its own
+        return name
+
+    setattr(connection, method, replacement)
+    try:
+        yield
+    finally:
+        vars(connection).pop(method, None)
 
 
 def expire_alone(state: Any, session: Any) -> None:
