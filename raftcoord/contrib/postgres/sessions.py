@@ -313,7 +313,7 @@ class Postgres(Driver):
                     await self._ensure_table("steps", schema.STEPS, before=limits)
                 is_new = await self.has_rows(limits + _LOCK_STEP % _values_of(barrier))
         except Exception as error:
-            if sqlstate(error) in _UNDEFINED_TABLE and not self._may_lack_steps:
+            if sqlstate(error) in UNDEFINED_TABLE and not self._may_lack_steps:
                 self._may_lack_steps = True
             elif sqlstate(error) != SERIALIZATION_FAILURE:
                 raise
