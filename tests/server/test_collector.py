@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import itertools
 import weakref
 from collections.abc import Callable, Iterator
 from itertools import count
@@ -15,6 +16,7 @@ from raftcoord.server.collector import (
     THAW_AFTER,
     THRESHOLDS,
     PassLimit,
+    allow_for_backlog,
     limit_passes,
 )
 from raftcoord.server.flow.pacing import Pacer
@@ -90,6 +92,17 @@ async def test_passes_are_rarer_during_a_backlog_unless_entries_pile_up() -> Non
     limit_passes()
     assert await thresholds_of_a_backlog() == (BACKLOG_THRESHOLD, THRESHOLDS[0])
     assert await thresholds_of_a_backlog(is_behind=True) == (THRESHOLDS[0], THRESHOLDS[0])
+
+
+@in_loop
+async def test_long_work_ends_the_higher_threshold() -> None:
+    def steps():
+        yield from range(10)
+
+    limit_passes()
+    allow_for_backlog(True)
+    await Pacer(itertools.count().__next__).run(steps())
+    assert gc.get_threshold()[0] == THRESHOLDS[0]
 
 
 @in_loop
