@@ -168,6 +168,14 @@ def test_a_large_deletion_is_rejected_whole_unless_it_has_a_limit(keys, monkeypa
     assert [(reply.counts, reply.more) for reply in replies] == [((4,), True), ((1,), False)]
 
 
+@pytest.mark.parametrize(("spare", "count"), [(0, 2), (-1, 1)])
+def test_a_deletion_may_reach_the_limit_of_bytes_exactly(keys, monkeypatch, spare, count):
+    keys.commit(*(c.PutKey(b"%d" % number, bytes(100)) for number in range(3)))
+    two = sum(map(len, keys.machine.key_store.rows(ALL, 2).values()))
+    monkeypatch.setattr(owner_of_bound("COMMIT_BYTES"), "COMMIT_BYTES", two + spare)
+    assert keys.commit(delete(b"", limit=100)).counts == (count,)
+
+
 def test_a_full_store_accepts_deletions_and_values_of_the_same_size():
     keys, names = Keys(keys=MIB), iter(range(10_000))
     keys.put(b"growing")
