@@ -331,7 +331,8 @@ def test_import_rounds_no_number(shell: Shell) -> None:
         for key in texts:
             assert f"key {key!r}: the number {number} would be rounded" in errors
         edited = export_with({"nested": ["NUMBER"]}).replace('"NUMBER"', number)
-        assert f"the number {number} would be rounded" in load(shell, edited, code=64).stderr
+        errors = load(shell, edited, code=64).stderr
+        assert f"key 'nested': the number {number} would be rounded" in errors
         assert stored(shell) == {}
         assert "1 key ('nested') as text" in load(shell, text, "--as", "auto").stderr
         assert stored(shell) == texts

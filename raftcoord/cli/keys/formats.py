@@ -10,7 +10,7 @@ from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from decimal import Decimal, InvalidOperation
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, NoReturn
 
 import click
 from msgspec import UNSET, Struct, ValidationError, convert
@@ -70,7 +70,7 @@ class _EtcdRange(Struct, forbid_unknown_fields=True):
 
 
 class _Rounded(Exception):
-    """Raised for a JSON number that would be stored with another value."""
+    """A JSON number that would be stored with another value; see `_float_or_rounded`."""
 
 
 class Contents(NamedTuple):
@@ -141,26 +141,32 @@ def _load(data: bytes) -> Any:
         text = inputs.decode(data)
         if not text.strip():
             raise _rejected("the file is empty; the command that was to write it may have failed")
-        return _load_exactly(text)
-    except _Rounded as error:
-        raise _rejected(f"{error}; shorten it, or put it in quotes") from None
+        # Unlike msgspec, it names the line of an error.
+        return json.loads(text, parse_float=_float_or_rounded)
     except (ValueError, RecursionError) as error:
         problem = f"the file is incomplete or not JSON ({error})"
         raise _rejected(f"{problem}; expected the output of {_SOURCES}") from None
 
 
-def _load_exactly(text: str) -> Any:
-    """Parse JSON, but raise _Rounded if a float cannot keep one of its numbers."""
-    return json.loads(text, parse_float=_exact_float)  # unlike msgspec, it names an error's line
+def _require_exact(parsed: Any) -> None:
+    """Raise the first _Rounded in a value that was parsed with `_float_or_rounded`."""
+
+    def reject(number: _Rounded) -> NoReturn:
+        raise number
+
+    json.dumps(parsed, default=reject)
 
 
-def _exact_float(text: str) -> float:
-    """Return a float that prints as the same number. Its spelling may differ: 19.90 is 19.9."""
+def _float_or_rounded(text: str) -> float | _Rounded:
+    """Return a float that prints as the same number. Its spelling may differ: 19.90 is 19.9.
+
+    Otherwise the error takes the number's place, because only a later step knows its entry.
+    """
     number = float(text)
     with suppress(InvalidOperation):  # the exponent is too large even for a Decimal
         if Decimal(text) == Decimal(repr(number)):
             return number
-    raise _Rounded(f"the number {text:.100} would be rounded to {number!r}")
+    return _Rounded(f"the number {text:.100} would be rounded to {number!r}")
 
 
 def _rejected(problem: str) -> Malformed:
@@ -214,6 +220,10 @@ class _Reader:
         return found.kvs
 
     def _read_export(self, fields: Any) -> None:
+        try:
+            _require_exact(fields)
+        except _Rounded as error:
+            raise Malformed(f"{error}; shorten it, or put it in quotes", field="value") from None
         entry = convert(fields, _Entry)
         if (entry.value is UNSET) == (entry.data is None):
             raise Malformed("it needs either `value` or `data`", field="value")
@@ -246,7 +256,7 @@ class _Reader:
         if isinstance(value, float | dict | list):
             text = inputs.decode(data)
             try:
-                _load_exactly(text)
+                _require_exact(json.loads(text, parse_float=_float_or_rounded))
             except _Rounded as error:
                 if self._form == "json":
                     advice = "--as auto keeps such a value as text"
