@@ -220,4 +220,4 @@ async def _read_alone(db: Driver, key: str) -> Row | None:
             return await _read(db, key)
     finally:
         for wrapper in wrappers_of([db]):
-            begin_hooks.mark_due(wrapper, alchemy_private.all_sessions())
+            begin_hooks.mark_due(wrapper, alchemy_private.connected_sessions())
