@@ -222,7 +222,8 @@ def check_ranges(nodes: list[NodeLayout]) -> None:
     """Raise ClusterError if the nodes' ports exceed the highest one, or their ranges overlap."""
     first = nodes[0]
     last = nodes[-1]
-    for port, option in ((last.port, "--port"), (last.peer_port, "--peers-port")):
+    peers_option = f"--peers-port, which defaults to {PEER_OFFSET} above --port"
+    for port, option in ((last.port, "--port"), (last.peer_port, peers_option)):
         if port > MAX_PORT:
             raise ClusterError(
                 f"{last.id} would need port {port}, but the highest is {MAX_PORT}; choose a lower"
