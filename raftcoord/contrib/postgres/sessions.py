@@ -84,7 +84,6 @@ select 1 where current_setting('raftcoord.step') = '1 new null'
 """
 # Not UPDATE: its predicate lock would make unrelated serializable steps fail each other.
 _RECORD_STEP: Final = f"""
-release {BLOCK};
 insert into raftcoord.steps (id, participant, cluster, transaction) values (%s)
 on conflict (id, participant) do update set state = %s, result = %s, unfinished = 0
 returning {schema.DURABLE}
@@ -294,9 +293,9 @@ class Postgres(Driver):
     async def make_durable(self) -> None:
         await self._run_last(f"select {schema.DURABLE}")
 
-    async def _run_last(self, query: LiteralString) -> None:
+    async def _run_last(self, query: LiteralString, *values: object) -> None:
         """Execute the last statements of a transaction whose commit `replicated` checks."""
-        await self.run(query)
+        await self.run(query, *values)
 
     @scope
     async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:
@@ -348,8 +347,15 @@ class Postgres(Driver):
             raise
 
     async def record_step(self, barrier: Barrier, state: str, result: str) -> None:
-        values = _values_of(barrier), _as_if_bound(state), _as_if_bound(result)
-        await self._run_last(_RECORD_STEP % values)
+        if result == "null":
+            values = _values_of(barrier), literal(state), literal(result)
+            await self._run_last(f"release {BLOCK};{_RECORD_STEP % values}")
+            return
+        # The server logs the text of a failed statement, but not its parameters. A statement with
+        # parameters cannot share a round trip.
+        await self.run(f"release {BLOCK}")
+        statement = _RECORD_STEP % ("%s, %s, %s, %s", "%s", "%s")
+        await self._run_last(statement, *barrier, state, result)
 
     async def begin_round(self, fences: Sequence[Fence], timeout: float, *, writes: bool) -> bool:
         if not fences:

@@ -32,14 +32,58 @@ async def request(db, message):
 @on("postgres")
 @pytest.mark.parametrize("variant", [*DRIVERS, *(f"{each} session" for each in DRIVERS[:3])])
 def test_round_trips_of_a_step(database, variant):
+    async def trips(db, uid, result):
+        before = proxy.writes
+        async with db.step(replace(TIMED, uid=uid)) as step:
+            await db.work("do")
+            step.result = result
+        return proxy.writes - before
+
     async def main(db):
-        for uid in "creates the table", "counts":
-            before = proxy.writes
-            await request(db, replace(TIMED, uid=uid))
-        assert proxy.writes - before == 5  # with BEGIN, the work and COMMIT
+        await trips(db, "creates the table", None)
+        assert await trips(db, "a", None) == 5  # with BEGIN, the work and COMMIT
+        assert await trips(db, "b", "a result") == (7 if variant == "asyncpg" else 6)
 
     with closing(Cutter(database)) as proxy:
         run(proxy.database, variant, main)
+
+
+@on("postgres")
+@pytest.mark.parametrize("variant", ["psycopg", "asyncpg", "psycopg session", "django"])
+def test_result_of_a_failed_record_stays_out_of_the_servers_log(database, variant):
+    secret = f"voucher of {database.name}"
+    with database.connect() as db:
+        sql.setup(db)
+    database.do(
+        "create function reject() returns trigger language plpgsql"
+        " as $$begin raise 'rejected'; end$$",
+        "create trigger rejects before update on raftcoord.steps"
+        " for each row execute function reject()",
+    )
+
+    async def main(db):
+        async with db.step(DO) as step:
+            step.result = secret
+
+    with pytest.raises(Exception, match="rejected"):
+        run(database, variant, main)
+    log = (database.server.folder / "log").read_text()
+    assert "insert into raftcoord.steps" in log
+    assert secret not in log
+
+
+@on("postgres")
+@pytest.mark.parametrize(("refuses", "end"), [(False, "release"), (True, "rollback")])
+def test_listeners_see_the_savepoint_of_a_step(database, refuses, end):
+    session = database.connect("session")
+    seen = []
+    for name in "savepoint", "rollback_savepoint", "release_savepoint":
+        event.listen(session.bind, name, lambda *_, name=name: seen.append(name))
+    with sql.step(session, DO) as step:
+        execute(session, insert("do"))
+        if refuses:
+            step.refuse("sold out")
+    assert seen == ["savepoint", f"{end}_savepoint"]
 
 
 @through("postgres session", "postgres psycopg2 session", "sqlite session")

@@ -77,12 +77,11 @@ class Psycopg2(Postgres):
             raise
         self._run("release savepoint raftcoord")
 
-    async def _run_last(self, query: LiteralString) -> None:
+    async def _run_last(self, query: LiteralString, *values: object) -> None:
         # psycopg2 shows only the text of a notice, which may be in any language. Once the deferred
         # triggers have run, a warning of the commit can only be about the standby.
-        self._run(
-            f"{query}; set constraints all immediate; set local client_min_messages = warning"
-        )
+        watch = "set constraints all immediate; set local client_min_messages = warning"
+        self._run(f"{query}; {watch}", *values)
         self.connection.notices = self._warnings
 
     def after_commit(self) -> None:

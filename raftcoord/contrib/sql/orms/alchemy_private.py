@@ -111,6 +111,10 @@ def omitting(connection: Any, verb: Literal["set", "release"], name: str) -> Ite
 
     def replacement(*_: object) -> str:
         delattr(connection, method)  # a listener may begin a savepoint of its own
+        if verb == "set":  # with the arguments that the replaced methods pass
+            connection.dispatch.savepoint(connection, None)
+        else:
+            connection.dispatch.release_savepoint(connection, name, None)
         return name
 
     setattr(connection, method, replacement)
