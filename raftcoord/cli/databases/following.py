@@ -90,7 +90,8 @@ def follow(
                 return
             began = time.monotonic()
             sent = jobs.deliver(POLL)
-            has_backlog = bool(sent) and time.monotonic() >= began + DELIVERY
+            is_cut_short = time.monotonic() >= began + DELIVERY
+            has_backlog = bool(sent) and (is_cut_short or jobs.has_waiting_order)
             pauses.note(len(sent))
             yield Findings(sent, {})
             # Also after a delivery, or steady traffic would keep every old row.
