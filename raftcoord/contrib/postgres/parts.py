@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Any, Final
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 from raftcoord.client import Misused
 from raftcoord.contrib.postgres import branches, copies, keys
@@ -25,7 +25,8 @@ _OUTCOMES: Final = {"55000": "busy", INSUFFICIENT_PRIVILEGE: "forbidden"}
 
 _ready: WeakSet[Any] = WeakSet()
 """The connections whose database has passed `check`."""
-_ready_for_keys: WeakSet[Any] = WeakSet()
+_ready_for_keys: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
+"""For each connection, the `Location.database` whose table of keys it has checked."""
 
 
 class PostgresParts(Parts):
@@ -36,7 +37,6 @@ class PostgresParts(Parts):
         # asyncpg's pool lends each connection in a new proxy, which has no public name for it.
         self._connection = getattr(db.connection, "_con", db.connection)
         self._may_create = False
-        self._uses_keys = False
 
     async def check(self, *, create: bool = True) -> None:
         """Check the connection and the tables. Without `create`, missing tables raise Misused."""
@@ -47,12 +47,14 @@ class PostgresParts(Parts):
             with suppress(TypeError):  # another proxy may allow no weak references
                 _ready.add(self._connection)
 
-    async def check_keys(self) -> None:
-        self._uses_keys = True
-        if self._connection not in _ready_for_keys:
-            await keys.create_table(self._db)
-            with suppress(TypeError):  # as in `check`
-                _ready_for_keys.add(self._connection)
+    async def check_keys(self, location: Location) -> None:
+        # A schema that another connection has created again has a new id, and may lack the table.
+        with suppress(TypeError):  # as in `check`
+            if _ready_for_keys.get(self._connection) == location.database:
+                return
+        await keys.create_table(self._db)
+        with suppress(TypeError):
+            _ready_for_keys[self._connection] = location.database
 
     async def _set_up(self, *, create: bool) -> None:
         query = (
@@ -93,12 +95,9 @@ class PostgresParts(Parts):
             if sqlstate(error) not in UNDEFINED_TABLE:
                 raise
         # The schema was dropped after this connection's checks, for example between two tests.
-        for checked in _ready, _ready_for_keys:
-            with suppress(TypeError):  # as in `check`
-                checked.discard(self._connection)
+        with suppress(TypeError):  # as in `check`
+            _ready.discard(self._connection)
         await self.check(create=self._may_create)
-        if self._uses_keys:
-            await self.check_keys()
         return await copies.locate(self._db)
 
     async def is_own(self, here: Location, part: Location) -> bool:

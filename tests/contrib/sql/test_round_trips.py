@@ -95,6 +95,21 @@ def test_checked_connection_recreates_a_dropped_schema(database, raftcoord_clust
     assert len(effects(database)) == 3
 
 
+def test_keys_get_their_table_in_a_schema_that_another_connection_has_recreated(
+    database, raftcoord_cluster
+):
+    async def main(client):
+        async with opened(database, "psycopg") as one, opened(database, "psycopg") as other:
+            for number, (program, key) in enumerate([(one, "a"), (other, None), (one, "b")]):
+                async with transaction(client, program, key=key, request=key):
+                    await program.work(str(number))
+                if number == 0:
+                    database.do("drop schema raftcoord cascade")
+
+    serve(raftcoord_cluster, "psycopg", main)
+    assert len(effects(database)) == 3
+
+
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_round_trips_of_a_round(proxy, driver):
     async def main(program):

@@ -103,9 +103,9 @@ class _Course:
         for name, parts in self._parts.items():
             async with self._databases[name].closing_if_cancelled():
                 await parts.check()
-                if options.key is not None:
-                    await parts.check_keys()
                 locations.append(await parts.locate())
+                if options.key is not None:
+                    await parts.check_keys(locations[-1])
         fields["meta"] = meta_of(locations)
         failed_guard = None
         try:
