@@ -351,8 +351,8 @@ class Postgres(Driver):
             values = _values_of(barrier), literal(state), literal(result)
             await self._run_last(f"release {BLOCK};{_RECORD_STEP % values}")
             return
-        # The server logs the text of a failed statement, but not its parameters. A statement with
-        # parameters cannot share a round trip.
+        # The server logs the text of a failed statement, so the result gets a statement of its own.
+        # As a parameter, it is not even in that text, except with psycopg2.
         await self.run(f"release {BLOCK}")
         statement = _RECORD_STEP % ("%s, %s, %s, %s", "%s", "%s")
         await self._run_last(statement, *barrier, state, result)

@@ -32,6 +32,8 @@ async def request(db, message):
 @on("postgres")
 @pytest.mark.parametrize("variant", [*DRIVERS, *(f"{each} session" for each in DRIVERS[:3])])
 def test_round_trips_of_a_step(database, variant):
+    is_psycopg = variant.split()[0] in ("psycopg", "psycopg_async")
+
     async def trips(db, uid, result):
         before = proxy.writes
         async with db.step(replace(TIMED, uid=uid)) as step:
@@ -42,7 +44,7 @@ def test_round_trips_of_a_step(database, variant):
     async def main(db):
         await trips(db, "creates the table", None)
         assert await trips(db, "a", None) == 5  # with BEGIN, the work and COMMIT
-        assert await trips(db, "b", "a result") == (7 if variant == "asyncpg" else 6)
+        assert await trips(db, "b", "a result") == (6 if is_psycopg else 7)
 
     with closing(Cutter(database)) as proxy:
         run(proxy.database, variant, main)
@@ -70,6 +72,22 @@ def test_result_of_a_failed_record_stays_out_of_the_servers_log(database, varian
     log = (database.server.folder / "log").read_text()
     assert "insert into raftcoord.steps" in log
     assert secret not in log
+
+
+@on("postgres")
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_violated_deferred_constraint_does_not_log_the_result(database, driver):
+    secret = f"voucher of {database.name}"
+    database.do("create table seats (number int unique deferrable initially deferred)")
+
+    async def main(db):
+        async with db.step(DO) as step:
+            await db.execute("insert into seats values (1), (1)")
+            step.result = secret
+
+    with pytest.raises(Exception, match="duplicate key"):
+        run(database, driver, main)
+    assert secret not in (database.server.folder / "log").read_text()
 
 
 @on("postgres")

@@ -81,7 +81,11 @@ class Psycopg2(Postgres):
         # psycopg2 shows only the text of a notice, which may be in any language. Once the deferred
         # triggers have run, a warning of the commit can only be about the standby.
         watch = "set constraints all immediate; set local client_min_messages = warning"
-        self._run(f"{query}; {watch}", *values)
+        if values:  # psycopg2 puts them into the text, which a violated constraint would log
+            self._run(query, *values)
+            self._run(watch)
+        else:
+            self._run(f"{query}; {watch}")
         self.connection.notices = self._warnings
 
     def after_commit(self) -> None:
