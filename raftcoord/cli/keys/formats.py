@@ -126,8 +126,9 @@ def parse(
     invalid = 0
     for number, entry in enumerate(entries, 1):
         try:
+            _require_exact(entry)
             read(entry)
-        except (ValidationError, Malformed, click.UsageError, UnicodeError) as error:
+        except (ValidationError, Malformed, click.UsageError, UnicodeError, _Rounded) as error:
             invalid += 1
             if invalid <= MAX_NAMED:
                 warn(f"entry {number}{reader.label(entry)}: {error}")
@@ -220,10 +221,6 @@ class _Reader:
         return found.kvs
 
     def _read_export(self, fields: Any) -> None:
-        try:
-            _require_exact(fields)
-        except _Rounded as error:
-            raise Malformed(f"{error}; shorten it, or put it in quotes", field="value") from None
         entry = convert(fields, _Entry)
         if (entry.value is UNSET) == (entry.data is None):
             raise Malformed("it needs either `value` or `data`", field="value")
