@@ -28,9 +28,8 @@ def undone_once(record: Record) -> list[str]:
 
 def is_settling(record: Record) -> bool:
     """Return whether only second undos are left of a run, and none of them is due."""
-    if not undone_once(record):
-        return False
-    return all(part.get("pause") for part in record["participants"].values() if not part["acked"])
+    pending = [part for part in record["participants"].values() if not part["acked"]]
+    return bool(undone_once(record)) and all(part.get("pause") for part in pending)
 
 
 def is_paused(record: Record) -> bool:
