@@ -68,11 +68,13 @@ def test_a_follower_that_was_left_behind_is_caught_up_by_a_snapshot(cluster: Loc
     judged(cluster, load)
 
 
-def reads_of(cluster: LocalCluster, lock: str) -> list[int]:
-    """Return the token of a lock's holder from each node that serves the read."""
+def readers(cluster: LocalCluster, lock: str, token: int) -> int:
+    """Return how many nodes serve a read of a lock. Each of them must show this token."""
     ports = range(cluster.port, cluster.port + 3)
     replies = (asyncio.run(request(port, "GET", f"/v1/locks/{lock}", timeout=10)) for port in ports)
-    return [reply.body["holders"][0]["token"] for reply in replies if reply.status == 200]
+    tokens = [reply.body["holders"][0]["token"] for reply in replies if reply.status == 200]
+    assert set(tokens) <= {token}
+    return len(tokens)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="a small disk is mounted by root")
@@ -92,8 +94,8 @@ def test_a_full_disk_stops_writes_with_a_reason_and_recovers(cluster: LocalClust
                 file.write(bytes(1 << 16))
         load = Load(cluster, callers=8, meta="x" * 1000)
         wait_for(lambda: load.full, "a refusal because the disk is full")
-        # A node whose disk was full one entry earlier than the others' is left behind.
-        wait_for(lambda: reads_of(cluster, "first").count(token) >= 2, "a majority to serve reads")
+        # One disk can fill an entry before the others. That node is left behind, and rejects reads.
+        wait_for(lambda: readers(cluster, "first", token) >= 2, "a majority to serve reads")
 
         filler.unlink()
         load.more()
