@@ -15,8 +15,9 @@ command is one file. A larger command, or a family of commands, is a package:
 import gc
 import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib import import_module
-from types import ModuleType
 from typing import Any
 
 import click
@@ -80,16 +81,18 @@ def open_standard_streams() -> None:
         setattr(sys, name, os.fdopen(null, "w" if number else "r", encoding="utf-8"))
 
 
-def _load(module: str) -> ModuleType:
-    """Import a module, and exclude the objects of its first import from garbage collection.
+@contextmanager
+def importing(module: str) -> Iterator[None]:
+    """Exclude all objects from garbage collection, if the block is the first to import a module.
 
     They live until the process exits, so the passes during the import and at exit free nothing.
     """
     if module in sys.modules or not gc.isenabled():
-        return import_module(module)
+        yield
+        return
     gc.disable()
     try:
-        return import_module(module)
+        yield
     finally:
         gc.freeze()
         gc.enable()
@@ -102,7 +105,9 @@ class Commands(click.Group):
         """Import a command, or return None if there is none of this name."""
         if name not in COMMANDS:
             return None
-        command: click.Command = getattr(_load(f"{__name__}.{COMMANDS[name][0]}"), name)
+        module = f"{__name__}.{COMMANDS[name][0]}"
+        with importing(module):
+            command: click.Command = getattr(import_module(module), name)
         return command
 
     def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:

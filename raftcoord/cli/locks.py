@@ -20,6 +20,7 @@ from raftcoord.cli.shared.common import (
     fail,
     get,
     getter,
+    new_client,
     next_waiters,
     show,
     time_of_day,
@@ -208,7 +209,7 @@ def run(
     if signal.getsignal(signal.SIGCHLD) is signal.SIG_IGN:
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # or the kernel discards the exit status
     try:
-        with controlling_terminal() as terminal, Client(nodes, ca=ca) as client:
+        with controlling_terminal() as terminal, new_client(nodes, ca) as client:
             wanted = client.lock(name, ttl=ttl, wait=None if for_ever else wait, **how)
             sys.exit(run_with(wanted.acquire(), ttl, command, descriptors, terminal))
     except LockTimeout as error:

@@ -10,8 +10,9 @@ from __future__ import annotations
 import logging
 import math
 import warnings
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from contextlib import suppress
+from types import NoneType
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -24,8 +25,10 @@ MAX_DEPTH: Final = 16
 BINARY: Final = (bytes, bytearray, memoryview)
 MAX_SHOWN: Final = 1_024
 """Warnings that are remembered as shown. Their texts have a program's keys, which may be ids."""
-_INTEGERS: Final = range(-(1 << 63), 1 << 64)
-"""The integers that MessagePack can encode."""
+MIN_INTEGER: Final = -(1 << 63)
+MAX_INTEGER: Final = (1 << 64) - 1
+"""With `MIN_INTEGER`, the limits of the integers that MessagePack can encode."""
+_SCALARS: Final = (str, int, float, NoneType)
 _OBJECTS: Final = (dict, Mapping)
 _CONTAINERS: Final = (list, tuple, *_OBJECTS)
 """The types that become arrays or objects. `Mapping` is last, because checking for it is slow."""
@@ -64,7 +67,7 @@ class Mismatch(NamedTuple):
         return f"{field}{place} {self.problem}"
 
 
-def copy_json(value: object, report: Callable[[Mismatch], None], path: Path = ()) -> Any:
+def copy_json(value: Any, report: Callable[[Mismatch], None], path: Path = ()) -> Any:
     """Return a copy that has only JSON's own types.
 
     Args:
@@ -74,61 +77,71 @@ def copy_json(value: object, report: Callable[[Mismatch], None], path: Path = ()
         TooDeep: the value has more than `MAX_DEPTH` levels.
         Malformed: a str has a lone surrogate.
     """
-    if _is_plain(value):
+    kind = type(value)
+    # Exact types come first, and the usual scalars need no call: a value can have 100,000 parts.
+    if kind is not dict and kind is not list and not _is_container(value):
+        return _copy_scalar(value, report, path)
+    if len(path) >= MAX_DEPTH:
+        raise TooDeep
+    parts: Iterable[tuple[Any, Any]]
+    copy: Any
+    if kind is dict or (kind is not list and isinstance(value, _OBJECTS)):
+        parts = value.items()
+        copy = {}
+        is_object = True
+    else:
+        copy = list(value)
+        parts = enumerate(copy)
+        is_object = False
+    for name, item in parts:
+        key = name
+        if is_object and not (type(name) is str and name.isascii()):
+            key = _copy_key(name, report, path)
+        kind = type(item)
+        if (
+            (kind is str and item.isascii())
+            or (kind is int and MIN_INTEGER <= item <= MAX_INTEGER)
+            or (kind is float and math.isfinite(item))
+            or kind is bool
+            or item is None
+        ):
+            copy[key] = item
+        else:
+            copy[key] = copy_json(item, report, (*path, key))
+    return copy
+
+
+def _is_container(value: object) -> bool:
+    return not isinstance(value, _SCALARS) and isinstance(value, _CONTAINERS)
+
+
+def _copy_scalar(value: object, report: Callable[[Mismatch], None], path: Path) -> Any:
+    if value is None or type(value) is bool:
         return value
     if isinstance(value, str):
         return arguments.name("value", value)
     if isinstance(value, int):
-        if int(value) in _INTEGERS:
+        if MIN_INTEGER <= int(value) <= MAX_INTEGER:
             return int(value)
         mismatch = Mismatch(path, value, "is an integer of more than 64 bits", "store it as a str")
     elif isinstance(value, float):
         if math.isfinite(value):
             return float(value)
         mismatch = Mismatch(path, value, f"is {value}, which JSON cannot hold", "use None or a str")
-    elif not isinstance(value, _CONTAINERS):
+    else:
         problem = f"has the type {type(value).__name__}, which JSON cannot hold"
         mismatch = Mismatch(path, value, problem, _advice(value))
-    elif len(path) >= MAX_DEPTH:
-        raise TooDeep
-    elif type(value) is not list and isinstance(value, _OBJECTS):
-        return _copy_object(value, report, path)
-    else:
-        return [
-            item if _is_plain(item) else copy_json(item, report, (*path, at))
-            for at, item in enumerate(value)
-        ]
     report(mismatch)
     return None
 
 
-def _is_plain(value: Any) -> bool:
-    """Return True for the usual scalars, which need neither a copy nor a path for a report."""
-    kind = type(value)
-    if kind is str:
-        return str.isascii(value)
-    if kind is int:
-        return value in _INTEGERS
-    if kind is float:
-        return math.isfinite(value)
-    return kind is bool or value is None
-
-
-def _copy_object(
-    value: Mapping[Any, Any], report: Callable[[Mismatch], None], path: Path
-) -> dict[str, Any]:
-    copy = {}
-    for name, item in value.items():
-        if type(name) is str and name.isascii():
-            key = name
-        elif isinstance(name, str):
-            key = arguments.name("value", name)
-        else:
-            key = arguments.shown(name)
-            problem = f"has the {type(name).__name__} key {key}"
-            report(Mismatch(path, name, problem, "JSON's keys are str", is_key=True))
-        copy[key] = item if _is_plain(item) else copy_json(item, report, (*path, key))
-    return copy
+def _copy_key(name: object, report: Callable[[Mismatch], None], path: Path) -> str:
+    if isinstance(name, str):
+        return arguments.name("value", name)
+    key = arguments.shown(name)
+    problem = f"has the {type(name).__name__} key {key}"
+    report(Mismatch(path, name, problem, "JSON's keys are str", is_key=True))
+    return key
 
 
 def _advice(value: object) -> str:

@@ -84,6 +84,7 @@ class EventSource(ABC, Generic[_T]):
         self._last_event_id: str | None = None
         self._process = os.getpid()
         self._changes: Backlog[_T] = Backlog()
+        self._loan: Loan[_T, Any] | None = None  # of the latest read by a thread
         self._changed = asyncio.Event()
         self._last_message_at = 0.0
         self._closed = False
@@ -120,6 +121,7 @@ class EventSource(ABC, Generic[_T]):
             waited: seconds of the timeout that have already passed.
         """
         await self._wait_for_change(timeout, waited=waited)
+        self._loan = loan
         self._changes.lend(loan)
         return bool(self._changes) or not self._closed
 
@@ -218,6 +220,8 @@ class EventSource(ABC, Generic[_T]):
         self._last_message_at, self.is_connected = now(), True
         if data is not None and (changes := self._parse(kind, data)):
             self._changes.add(changes, size_of(data))
+            if self._loan is not None:  # the reader's next read then needs no visit to this loop
+                self._changes.lend(self._loan)
         self._changed.set()
         is_full = len(self._changes) > MAX_BUFFERED or self._changes.size > MAX_BUFFERED_BYTES
         if is_full and self._task is not None:

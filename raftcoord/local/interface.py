@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from raftcoord.local.chaos.schedule import KINDS
-from raftcoord.local.data.layout import LAST_PORT, MOST_NODES, ClusterLayout, Launcher
+from raftcoord.local.data.layout import LAST_PORT, MAX_PORT, MOST_NODES, ClusterLayout, Launcher
 from raftcoord.local.errors import ClusterError
 
 LEADER = "leader"
@@ -110,7 +110,7 @@ def _node_or_leader(text: str) -> int | str:
         raise ValueError(f"{error}, or {LEADER}") from None
 
 
-def _port(text: str) -> int:
+def _port_with_default_peers(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= LAST_PORT:
         raise ValueError(
             f"{text!r} is not a port from 1 to {LAST_PORT} (peer ports are 10,000 higher)"
@@ -138,6 +138,7 @@ def _up_to(highest: int, what: str) -> Callable[[str], int]:
 
 
 _count = _up_to(MOST_NODES, "a number of nodes")
+_port = _up_to(MAX_PORT, "a port")
 _copies = _up_to(MOST_COPIES, "a number of copies")
 _first_token = _up_to(MAX_FIRST_TOKEN, "a token")
 
@@ -248,6 +249,9 @@ COMMANDS = {
             Parameter("--detach", "run in the background once ready"),
             Parameter("--no-restart", "do not restart nodes that die"),
             Parameter("--port", "the first node's port (default: 8080)", _port, "PORT"),
+            Parameter(
+                "--peers-port", "its port for other nodes (default: --port + 10000)", _port, "PORT"
+            ),
             Parameter("--nodes", "how many nodes (default: 3)", _count, "COUNT"),
             Parameter(
                 "--restore", "begin with a backup (raftcoord snapshot save)", _backup, "FILE"
@@ -256,8 +260,7 @@ COMMANDS = {
             CALLBACKS,
             Parameter("--report", None, _integer),
         ),
-        "The nodes listen on 127.0.0.1. They serve clients on consecutive ports, and each node"
-        " also takes its port + 10000 for the other nodes. The cluster's folder keeps their"
+        "The nodes listen on consecutive ports of 127.0.0.1. The cluster's folder keeps their"
         " data, their number, the ports, --secure and --callbacks for the next start. A file"
         " settings.toml in that folder is added to the configuration of every node. --secure needs"
         " the package cryptography.",
@@ -321,7 +324,12 @@ COMMANDS = {
             Parameter(
                 "--faults", f"some of {', '.join(KINDS)} (default: all)", _faults, "KIND,..."
             ),
-            Parameter("--port", "the first node's port (default: a free one)", _port, "PORT"),
+            Parameter(
+                "--port",
+                "the first node's port (default: a free one)",
+                _port_with_default_peers,
+                "PORT",
+            ),
             Parameter(
                 "--first-token",
                 "the lowest fencing token and ring version (default: the clock in microseconds,"

@@ -14,6 +14,10 @@ from typing import Final
 THRESHOLDS: Final = (1_000, 3, 2)
 """Arguments of `gc.set_threshold`. With 2,500 as the first one, a pass over the new chunks of large
 rings takes 60 ms. Full passes are frequent, so that `PassLimit` acts before they are long."""
+BACKLOG_THRESHOLD: Final = 4_000
+"""The first threshold while requests wait to start. The requests of two turns own more than 1,000
+objects, so their coming and going would cause passes. Each of those visits the waiting requests and
+frees nothing, which takes a tenth of the time with 4,000 readers."""
 SLOW_PASS: Final = 0.01
 """Processor seconds of a slow pass."""
 THAW_AFTER: Final = 3_600.0
@@ -52,6 +56,15 @@ def limit_passes() -> None:
     """Keep the passes of this process short from now on."""
     gc.set_threshold(*THRESHOLDS)
     gc.callbacks.append(PassLimit())
+
+
+def allow_for_backlog(has_backlog: bool) -> None:
+    """Raise the first threshold for a backlog of requests, or restore it.
+
+    Without `limit_passes` this does nothing, because an in-memory node runs in its user's process.
+    """
+    if any(isinstance(callback, PassLimit) for callback in gc.callbacks):
+        gc.set_threshold(BACKLOG_THRESHOLD if has_backlog else THRESHOLDS[0])
 
 
 class PassLimit:

@@ -4,7 +4,6 @@ import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from itertools import islice
 from typing import Annotated, Any, TypeVar
 
 from raftcoord.consensus.bootstrap.backups import Download
@@ -221,8 +220,6 @@ def page(
     key: Callable[[_T], Any],
     view: Callable[[_T], Any] = lambda row: row,
     surcharge: Callable[[_T], int] = lambda row: 0,
-    *,
-    are_small: bool = False,
 ) -> tuple[list[Any], Any]:
     """Return the entries of a page, and the cursor of the next page or None.
 
@@ -232,14 +229,7 @@ def page(
         key: returns the cursor that follows a row.
         view: converts a row into an entry.
         surcharge: returns the bytes to add for a row that is slow to read for its size.
-        are_small: converting all rows is quick, even if they do not fit. They are then measured
-            together first, which is faster and gives the same page.
     """
-    if are_small:
-        rows = list(islice(rows, size + 1))
-        whole = list(map(view, rows[:size]))
-        if _page_bytes(whole) + sum(map(surcharge, rows[:size])) <= PAGE_BYTES:
-            return whole, key(rows[size - 1]) if len(rows) > size else None
     entries: list[Any] = []
     cursor, spent = None, 0
     for row in rows:

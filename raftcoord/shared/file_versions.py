@@ -12,4 +12,5 @@ def file_version(path: str | os.PathLike[str]) -> FileVersion:
         found = os.stat(path)
     except OSError:
         return ()
-    return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns
+    # `cp -p` keeps the inode and sets the time of modification, but cannot set that of the change.
+    return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns

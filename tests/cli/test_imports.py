@@ -21,11 +21,20 @@ try:
 finally:  # `lock run` exits
     print(*sys.modules)
 """
+COLLECTED = """
+import gc
+from raftcoord.cli import main
+try:
+    main(standalone_mode=False)
+finally:
+    assert gc.isenabled()
+    print(*(each.__module__ for each in gc.get_objects() if isinstance(each, type)))
+"""
 
 
-def imported_by(*words: str) -> set[str]:
-    """Run a command in a new process and return the names of its modules."""
-    command = [sys.executable, "-c", PROGRAM, *words]
+def imported_by(*words: str, program: str = PROGRAM) -> set[str]:
+    """Run a command in a new process and return the names of modules that the program prints."""
+    command = [sys.executable, "-c", program, *words]
     output = subprocess.check_output(command, cwd=ROOT, text=True, timeout=60)
     return set(output.splitlines()[-1].split())
 
@@ -64,13 +73,29 @@ def test_status_and_the_client_package_import_no_large_library() -> None:
 
 
 @pytest.mark.parametrize("line", ["key get a", "lock run a -- true"])
+def test_collector_skips_the_imported_classes(line: str) -> None:
+    with MemoryCluster() as cluster, cluster.client() as client:
+        client.keys.put("a", 1)
+        found = imported_by("--nodes", cluster.address, *line.split(), program=COLLECTED)
+    assert not found & {"aiohttp.client", "raftcoord.client.core"}
+
+
+def test_table_imports_rich_only_for_other_text_than_ascii() -> None:
+    with MemoryCluster() as cluster, cluster.client() as client:
+        client.keys.put("a", "plain")
+        client.keys.put("b", "漢字")
+        assert "rich" not in imported_by("--nodes", cluster.address, "key", "ls", "a")
+        assert "rich.cells" in imported_by("--nodes", cluster.address, "key", "ls", "b")
+
+
+@pytest.mark.parametrize("line", ["key get a", "lock run a -- true"])
 def test_short_commands_import_only_the_client(line: str) -> None:
     with MemoryCluster() as cluster, cluster.client() as client:
         client.keys.put("a", 1)
         found = imported_by("--nodes", cluster.address, *line.split())
     packages = {name.split(".")[1] for name in found if name.startswith("raftcoord.")}
     assert packages - {"local"} == {"cli", "client", "errors", "hashring", "shared"}
-    assert not found & {"aiohttp.web", "rich.console", "tomllib"}
+    assert not found & {"aiohttp.web", "rich", "tomllib"}
 
 
 def test_help_lists_each_command_with_its_own_summary() -> None:

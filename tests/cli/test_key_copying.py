@@ -158,8 +158,9 @@ def test_export_warns_of_names_that_import_rejects(shell: Shell) -> None:
     assert r"will reject 1 key ('a\nb')" in shell("key", "export").stderr
 
 
-def test_export_rounds_no_number_inside_an_etcd_clients_json(shell: Shell) -> None:
-    exact = b'{"eur":12345678901.123456789}'
+@pytest.mark.parametrize("number", [b"12345678901.123456789", b"1e-" + b"9" * 30])
+def test_export_rounds_no_number_inside_an_etcd_clients_json(shell: Shell, number: bytes) -> None:
+    exact = b'{"eur":%b}' % number
     put_by_etcd(shell, b"exact", exact)
     put_by_etcd(shell, b"spaced", b'{"a": [1.50, 1e-05]}')
     done = shell("key", "export")
@@ -197,10 +198,19 @@ def test_a_node_of_the_previous_release_is_named_as_the_cause(
     assert "needs nodes of 0.9.0" in shell("key", "export", code=1).stderr
 
 
-def test_export_warns_of_names_that_it_omits(shell: Shell) -> None:
+def test_export_omits_names_only_on_request(shell: Shell, tmp_path: Path) -> None:
     put_by_etcd(shell, b"a", b"x")
     put_by_etcd(shell, b"b\xff", b"x")
-    assert "not UTF-8" in shell("key", "export").stderr
+    refused = shell("key", "export", code=1)
+    assert "not UTF-8" in refused.stderr
+    assert refused.stdout == ""
+    file = tmp_path / "keys.json"
+    file.write_text("earlier")
+    assert "--skip-non-utf8" in shell("key", "export", "--output", str(file), code=1).stderr
+    assert file.read_text() == "earlier"
+    done = shell("key", "export", "--skip-non-utf8")
+    assert "not UTF-8" in done.stderr
+    assert json.loads(done.stdout)["keys"] == [{"key": "a", "data": "eA=="}]
     assert "not UTF-8" not in shell("key", "export", "a").stderr
 
 
@@ -283,10 +293,11 @@ def test_import_of_etcd_keeps_bytes_and_skips_leases(shell: Shell) -> None:
     assert lifetimes(shell)["a/leased"] == pytest.approx(3_600, abs=600)
 
 
-def test_etcd_file_without_values_needs_a_format(shell: Shell) -> None:
+def test_etcd_file_without_values_needs_its_own_option(shell: Shell) -> None:
     text = HEADER + ',"kvs":[{"key":"YQ==","version":1}],"count":1}'
     assert "--keys-only" in load(shell, text, code=64).stderr
-    assert counts(shell, text, "--as", "bytes") == {"created": 1}
+    assert "--keys-only" in load(shell, text, "--as", "bytes", "--overwrite", code=64).stderr
+    assert counts(shell, text, "--all-empty") == {"created": 1}
 
 
 def test_import_of_consul_skips_folders_and_drops_flags(shell: Shell) -> None:
@@ -310,6 +321,35 @@ def test_as_converts_the_values_of_other_systems(shell: Shell) -> None:
         assert list(stored(shell).values()) == values
     assert "key 'a/bin' (YS9iaW4= in the file)" in load(shell, ETCD, "--as", "text", code=64).stderr
     assert "omit --as" in load(shell, export_of(), "--as", "text", code=64).stderr
+
+
+def test_import_rounds_no_number(shell: Shell) -> None:
+    for number in ("12345678901.123456789", "9007199254740993.0", "1e-400", "1e-" + "9" * 30):
+        texts = {"bare": number, "nested": f'{{"a": [0.5, {number}]}}'}
+        text = json.dumps([consul(key, value.encode()) for key, value in texts.items()])
+        errors = load(shell, text, "--as", "json", code=64).stderr
+        for key in texts:
+            assert f"key {key!r}: the number {number} would be rounded" in errors
+        edited = export_with({"nested": ["NUMBER"]}).replace('"NUMBER"', number)
+        errors = load(shell, edited, code=64).stderr
+        assert f"key 'nested': the number {number} would be rounded" in errors
+        assert stored(shell) == {}
+        assert "1 key ('nested') as text" in load(shell, text, "--as", "auto").stderr
+        assert stored(shell) == texts
+        assert counts(shell, text, "--as", "auto") == {"unchanged": 2}
+        shell.client.keys.delete_prefix("", all_keys=True)
+
+
+def test_import_accepts_the_numbers_that_a_float_keeps(shell: Shell) -> None:
+    numbers = "0.1, 1.0, 1e3, 1E+3, 19.90, -0.0, 0.30000000000000004, 5e-324, 1e23, 2.5" + "0" * 40
+    array = f"[{numbers}]"
+    wanted = repr(json.loads(array))
+    foreign = json.dumps([consul("k", array.encode())])
+    edited = export_with({"k": "ARRAY"}).replace('"ARRAY"', array)
+    for text, *options in ((foreign, "--as", "json"), (foreign, "--as", "auto"), (edited,)):
+        assert load(shell, text, *options).stderr == ""
+        assert repr(shell.client.keys.get("k")) == wanted
+        shell.client.keys.delete("k")
 
 
 @pytest.mark.parametrize(
@@ -487,6 +527,7 @@ def test_repeat_completes_an_import_into_a_full_cluster(shell: Shell) -> None:
     written = len(stored(shell))
     assert 0 < written < 16
     assert f"at least {written} of 16 keys" in error
+    assert "before a client changes or deletes" in error
     shell("budget", "set", "--keys", "default")
     assert counts(shell, export_with(values)) == {"created": 16 - written, "unchanged": written}
 

@@ -19,6 +19,7 @@ from raftcoord.cli.cluster import members
 from raftcoord.cli.cluster.asking import ask_members
 from raftcoord.cli.cluster.reports import distinct_records
 from raftcoord.cli.rings import command as rings
+from raftcoord.cli.shared.common import show
 from raftcoord.client import Change, Client
 from raftcoord.commands import AcquireLock
 from raftcoord.local.data.layout import free_port
@@ -182,3 +183,8 @@ def test_a_member_with_an_expired_certificate_is_a_problem(tmp_path: Path) -> No
 
             wait_for(lambda: "has expired" in problems(), "the certificate is reported")
         node.shutdown()
+
+
+def test_table_aligns_wide_characters(capsys: pytest.CaptureFixture[str]) -> None:
+    show(["漢字", "abc"], False, {"a": str, "b": len})
+    assert capsys.readouterr().out.splitlines() == ["a     b", "漢字  2", "abc   3"]

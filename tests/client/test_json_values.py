@@ -1,12 +1,12 @@
 """A value that arrives with another type is rejected by keys, and sent with a warning elsewhere."""
 
+import cProfile
 import warnings
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum, IntEnum
 from typing import Any
-from unittest.mock import patch
 from uuid import UUID
 
 import pytest
@@ -201,9 +201,10 @@ def test_a_warning_is_shown_once_and_remembered_within_a_bound(
 
 def test_a_copy_visits_plain_scalars_without_a_call_and_shares_no_container() -> None:
     value = {"scalars": ["a", 1, 0.5, True, None], "nested": {"name": "b"}}
-    with patch.object(json_values, "copy_json", side_effect=json_values.copy_json) as copy_json:
-        copy = copy_json(value, pytest.fail)
+    with cProfile.Profile(builtins=False) as profile:
+        copy = json_values.copy_json(value, pytest.fail)
+    own = [one for one in profile.getstats() if one.code.co_filename == json_values.__file__]
     assert copy == value
     assert copy["scalars"] is not value["scalars"]
     assert copy["nested"] is not value["nested"]
-    assert copy_json.call_count == 3
+    assert sum(one.callcount for one in own) == 3

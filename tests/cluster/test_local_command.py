@@ -67,7 +67,7 @@ def test_in_a_folder_without_a_cluster_it_suggests_the_data_flag(
 @pytest.mark.usefixtures("project")
 def test_wrong_usage_is_exit_64_and_names_the_value() -> None:
     assert "'x' is not a node" in local("kill", "x", code=64).output
-    assert "'60000' is not a port" in local("up", "--port", "60000", code=64).output
+    assert "'70000' is not a port" in local("up", "--port", "70000", code=64).output
     local("kill", code=64)
 
 

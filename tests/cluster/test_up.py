@@ -181,12 +181,15 @@ def test_a_folder_in_use_says_by_whom(cluster: LocalCluster) -> None:
 
 
 def test_a_port_in_use_is_named_with_what_to_do(cluster: LocalCluster) -> None:
-    for taken, use in ((cluster.port + 1, "callers"), (cluster.port + 10_002, "peers")):
+    for taken, use, option in (
+        (cluster.port + 1, "callers", "--port"),
+        (cluster.port + 10_002, "peers", "--peers-port"),
+    ):
         with socket.create_server((HOST, taken)):
             error = cluster.refused("up", "--port", str(cluster.port))
         assert f"port {taken}, which n{taken % 10_000 - cluster.port % 10_000 + 1}" in error
         assert use in error
-        assert "--port" in error
+        assert f"choose others with {option}" in error
     assert not (cluster.folder / "state.json").exists(), "nothing was begun"
 
 
@@ -207,7 +210,7 @@ def test_another_number_of_nodes_or_port_than_the_data_has_is_refused(
 
 
 def test_wrong_usage_is_exit_2(cluster: LocalCluster) -> None:
-    wrong = (("up", "--nodes", "0"), ("up", "--port", "60000"), ("kill", "x"), ("fly",))
+    wrong = (("up", "--nodes", "0"), ("up", "--port", "70000"), ("kill", "x"), ("fly",))
     for arguments in (*wrong, ("up", "--data", "")):
         done = cluster.run(*arguments, code=2)
         assert "error:" in done.stderr.splitlines()[-1]

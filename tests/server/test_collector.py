@@ -1,6 +1,8 @@
 """The garbage collector skips a large state, and still frees cycles in the end."""
 
+import asyncio
 import gc
+import itertools
 import weakref
 from collections.abc import Callable, Iterator
 from itertools import count
@@ -8,8 +10,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftcoord.server.collector import SLOW_PASS, THAW_AFTER, PassLimit
+from raftcoord.server.collector import (
+    BACKLOG_THRESHOLD,
+    SLOW_PASS,
+    THAW_AFTER,
+    THRESHOLDS,
+    PassLimit,
+    allow_for_backlog,
+    limit_passes,
+)
 from raftcoord.server.flow.pacing import Pacer
+from raftcoord.server.flow.start_queue import STARTS_PER_TURN, StartQueue
 from raftcoord.server.handling.request import PACED_BODY, Request
 from tests.server.harness import in_loop
 
@@ -22,8 +33,10 @@ class Connection:
 @pytest.fixture(autouse=True)
 def restored_collector() -> Iterator[None]:
     before = gc.callbacks.copy()
+    thresholds = gc.get_threshold()
     yield
     gc.callbacks[:] = before
+    gc.set_threshold(*thresholds)
     gc.unfreeze()
 
 
@@ -58,6 +71,45 @@ def test_survivors_of_a_slow_young_pass_are_skipped_too():
     gc.collect(0)
     assert gc.get_freeze_count() > before
     assert not any(one is connection for one in gc.get_objects())
+
+
+async def thresholds_of_a_backlog(is_behind: bool = False) -> tuple[int, int]:
+    """Return the first threshold while requests wait to start, and afterwards."""
+    queue = StartQueue(is_behind=lambda: is_behind)
+    for connection in range(3 * STARTS_PER_TURN):
+        if not queue.admit():
+            queue.enter("", connection, 0)
+    await asyncio.sleep(0)
+    during = gc.get_threshold()[0]
+    while queue.length:
+        await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    return during, gc.get_threshold()[0]
+
+
+@in_loop
+async def test_passes_are_rarer_during_a_backlog_unless_entries_pile_up() -> None:
+    limit_passes()
+    assert await thresholds_of_a_backlog() == (BACKLOG_THRESHOLD, THRESHOLDS[0])
+    assert await thresholds_of_a_backlog(is_behind=True) == (THRESHOLDS[0], THRESHOLDS[0])
+
+
+@in_loop
+async def test_long_work_ends_the_higher_threshold() -> None:
+    def steps():
+        yield from range(10)
+
+    limit_passes()
+    allow_for_backlog(True)
+    await Pacer(itertools.count().__next__).run(steps())
+    assert gc.get_threshold()[0] == THRESHOLDS[0]
+
+
+@in_loop
+async def test_an_in_memory_node_leaves_the_thresholds_of_its_process_alone() -> None:
+    gc.callbacks.clear()
+    gc.set_threshold(777)
+    assert await thresholds_of_a_backlog() == (777, 777)
 
 
 @in_loop

@@ -58,6 +58,21 @@ def test_a_renewed_or_different_file_applies_at_once(
         former = current
 
 
+def test_a_copy_with_the_same_size_and_time_applies_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RAFTCOORD_CA", str(file := tmp_path / "ca.pem"))
+    changed_at = 0
+    for _ in range(2):
+        current = write_authority(source := tmp_path / "source.pem")
+        file.write_bytes(source.read_bytes().ljust(4096, b"\n"))
+        os.utime(file, (0, 0))
+        while file.stat().st_ctime_ns == changed_at:  # the file system's clock can be coarse
+            os.utime(file, (0, 0))
+        changed_at = file.stat().st_ctime_ns
+        assert current in trusted()
+
+
 def test_a_deleted_file_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write_authority(file := tmp_path / "ca.pem")
     monkeypatch.setenv("RAFTCOORD_CA", str(file))

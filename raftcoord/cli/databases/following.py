@@ -88,11 +88,14 @@ def follow(
         while time.monotonic() < end:
             if database.is_replaced():
                 return
+            began = time.monotonic()
             sent = jobs.deliver(POLL)
+            is_cut_short = time.monotonic() >= began + DELIVERY
+            has_backlog = bool(sent) and (is_cut_short or jobs.has_waiting_order)
             pauses.note(len(sent))
             yield Findings(sent, {})
             # Also after a delivery, or steady traffic would keep every old row.
-            if not jobs.clean_up() and not sent:
+            if not jobs.clean_up() and not has_backlog:
                 pauses.sleep()
         if jobs.refusal is not None:
             return  # only a new connection gets a privilege that was granted meanwhile

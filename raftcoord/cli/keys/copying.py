@@ -26,9 +26,12 @@ if TYPE_CHECKING:
     default="-",
     help="Replace this file atomically; only its owner can read it. Default: stdout.",
 )
+@click.option(
+    "--skip-non-utf8", is_flag=True, help="Omit keys whose names are not UTF-8. Default: fail."
+)
 @click.option("--json", "as_json", is_flag=True, help="With --output, print the result as JSON.")
 @with_client
-def export_keys(client: Client, prefix: str, file: str, as_json: bool) -> None:
+def export_keys(client: Client, prefix: str, file: str, skip_non_utf8: bool, as_json: bool) -> None:
     """Export the keys with a prefix, all at one version, for `key import`.
 
     The output is JSON, with each key's value and remaining ttl. Ephemeral keys are marked. If your
@@ -39,7 +42,7 @@ def export_keys(client: Client, prefix: str, file: str, as_json: bool) -> None:
 
     if not file:  # probably an unset shell variable
         raise click.UsageError("--output is empty. Give a file, or - for stdout.")
-    found, version = exporting.collect(client, prefix)
+    found, version = exporting.collect(client, prefix, skip_non_utf8=skip_non_utf8)
     content = formats.render(found, prefix=prefix, version=version)
     result = f"{records.counted(len(found))} at version {version}"
     if is_stream(file):
@@ -75,6 +78,7 @@ def export_keys(client: Client, prefix: str, file: str, as_json: bool) -> None:
     type=duration(MIN_TTL, MAX_TTL),
     help="Import ephemeral keys, and etcd's keys with a lease, with this ttl. Default: skip them.",
 )
+@click.option("--all-empty", is_flag=True, help="Accept a file of etcdctl that has no value.")
 @click.option("--dry-run", is_flag=True, help="Check and count, but write nothing.")
 @click.option("--json", "as_json", is_flag=True, help="Print the numbers of keys as JSON.")
 @with_client
@@ -85,6 +89,7 @@ def import_keys(
     skip_existing: bool,
     form: str | None,
     ephemeral_ttl: float | None,
+    all_empty: bool,
     dry_run: bool,
     as_json: bool,
 ) -> None:
@@ -95,13 +100,16 @@ def import_keys(
     Nothing is written if an entry is invalid (exit status 64), if your access rules do not cover a
     key (77), or if a key exists with another value (1). An equal value is no conflict.
 
-    The keys are written in several commits. If the import stops halfway, repeat the command.
+    The keys are written in several commits. If the import stops halfway, repeat the command. Start
+    the clients of these keys only afterwards, because a repeat creates a deleted key again.
     """
     from raftcoord.cli.keys import formats, importing
 
     if overwrite and skip_existing:
         raise click.UsageError("Give either --overwrite or --skip-existing.")
-    contents = formats.parse(file.read(), form=form, ephemeral_ttl=ephemeral_ttl)
+    contents = formats.parse(
+        file.read(), form=form, ephemeral_ttl=ephemeral_ttl, all_empty=all_empty
+    )
     job = importing.Import(client, overwrite=overwrite, skip_existing=skip_existing)
     job.check(contents.puts)
     for note in contents.notes:

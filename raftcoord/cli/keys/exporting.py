@@ -13,16 +13,26 @@ from raftcoord.cli.shared.common import warn
 from raftcoord.cli.shared.prefixes import suggesting
 from raftcoord.client import Client, KeyEntry
 from raftcoord.client.keys.values import MAX_TTL, MIN_TTL, parse_key
-from raftcoord.errors import Malformed
+from raftcoord.errors import Malformed, StateError
 from raftcoord.shared import system
 
 
-def collect(client: Client, prefix: str) -> tuple[list[Record], int]:
-    """Return the keys with a prefix and the version of the store. Warn of what an import loses."""
+def collect(client: Client, prefix: str, *, skip_non_utf8: bool) -> tuple[list[Record], int]:
+    """Return the keys with a prefix and the version of the store. Warn of what an import loses.
+
+    Raises:
+        StateError: a name is not UTF-8, and `skip_non_utf8` is false. Nodes do not list such keys.
+    """
     with suggesting(client, "key export", {"keys": ""}):
         pages = _read_pages(client, prefix)
     if any(page.get("omits_names") for page in pages):
-        warn("omitting the keys whose names are not UTF-8, which only etcd's protocol can copy")
+        omitted = "keys whose names are not UTF-8, which only etcd's protocol can copy"
+        if not skip_non_utf8:
+            raise StateError(
+                f"the export would lack {omitted}; pass --skip-non-utf8 to export the others."
+                " Nothing was written"
+            )
+        warn(f"skipping the {omitted}")
     records, respelled = [], []
     for fields in chain.from_iterable(page["keys"] for page in pages):
         entry = exact_entry(fields)

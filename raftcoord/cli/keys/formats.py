@@ -9,7 +9,8 @@ import json
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from decimal import Decimal, InvalidOperation
+from typing import Any, Final, NamedTuple, NoReturn
 
 import click
 from msgspec import UNSET, Struct, ValidationError, convert
@@ -68,6 +69,10 @@ class _EtcdRange(Struct, forbid_unknown_fields=True):
     count: int = 0
 
 
+class _Rounded(Exception):
+    """A JSON number that would be stored with another value; see `_float_or_rounded`."""
+
+
 class Contents(NamedTuple):
     """A checked file.
 
@@ -103,14 +108,17 @@ def render(records: Sequence[Record], *, prefix: str, version: int) -> Iterator[
     yield b"\n]}\n"
 
 
-def parse(data: bytes, *, form: str | None, ephemeral_ttl: float | None) -> Contents:
+def parse(
+    data: bytes, *, form: str | None, ephemeral_ttl: float | None, all_empty: bool
+) -> Contents:
     """Check a whole file, and name its first invalid entries on stderr. Raises Malformed.
 
     Args:
         form: the option `--as`; None if it was not given.
         ephemeral_ttl: seconds for which to import ephemeral keys; None to skip them.
+        all_empty: accept a file of etcdctl that has no value.
     """
-    reader = _Reader(form, ephemeral_ttl)
+    reader = _Reader(form, ephemeral_ttl, all_empty=all_empty)
     try:
         entries, read = reader.recognize(_load(data))
     except ValidationError as error:
@@ -118,8 +126,9 @@ def parse(data: bytes, *, form: str | None, ephemeral_ttl: float | None) -> Cont
     invalid = 0
     for number, entry in enumerate(entries, 1):
         try:
+            _require_exact(entry)
             read(entry)
-        except (ValidationError, Malformed, click.UsageError, UnicodeError) as error:
+        except (ValidationError, Malformed, click.UsageError, UnicodeError, _Rounded) as error:
             invalid += 1
             if invalid <= MAX_NAMED:
                 warn(f"entry {number}{reader.label(entry)}: {error}")
@@ -133,10 +142,32 @@ def _load(data: bytes) -> Any:
         text = inputs.decode(data)
         if not text.strip():
             raise _rejected("the file is empty; the command that was to write it may have failed")
-        return json.loads(text)  # unlike msgspec, it names the line of an error
+        # Unlike msgspec, it names the line of an error.
+        return json.loads(text, parse_float=_float_or_rounded)
     except (ValueError, RecursionError) as error:
         problem = f"the file is incomplete or not JSON ({error})"
         raise _rejected(f"{problem}; expected the output of {_SOURCES}") from None
+
+
+def _require_exact(parsed: Any) -> None:
+    """Raise the first _Rounded in a value that was parsed with `_float_or_rounded`."""
+
+    def reject(number: _Rounded) -> NoReturn:
+        raise number
+
+    json.dumps(parsed, default=reject)
+
+
+def _float_or_rounded(text: str) -> float | _Rounded:
+    """Return a float that prints as the same number. Its spelling may differ: 19.90 is 19.9.
+
+    Otherwise the error takes the number's place, because only a later step knows its entry.
+    """
+    number = float(text)
+    with suppress(InvalidOperation):  # the exponent is too large even for a Decimal
+        if Decimal(text) == Decimal(repr(number)):
+            return number
+    return _Rounded(f"the number {text:.100} would be rounded to {number!r}")
 
 
 def _rejected(problem: str) -> Malformed:
@@ -146,14 +177,16 @@ def _rejected(problem: str) -> Malformed:
 class _Reader:
     """Collector of the entries of one file. For the arguments, see `parse`."""
 
-    def __init__(self, form: str | None, ephemeral_ttl: float | None) -> None:
+    def __init__(self, form: str | None, ephemeral_ttl: float | None, *, all_empty: bool) -> None:
         self._form = form
+        self._all_empty = all_empty
         self._ephemeral_ttl = ephemeral_ttl
         self._has_base64_names = False
         self._puts: dict[str, Put] = {}
         self._ephemeral: list[str] = []
         self._folders: list[str] = []
         self._flagged: list[str] = []
+        self._kept_as_text: list[str] = []
 
     def recognize(self, document: Any) -> tuple[list[Any], Callable[[Any], None]]:
         """Return a file's entries, and the method that reads one.
@@ -180,10 +213,10 @@ class _Reader:
             part = f"the file has only {len(found.kvs)} of etcd's {found.count} keys"
             raise _rejected(f"{part}; run `etcdctl get` without --limit and --count-only")
         lacks_values = all(isinstance(entry, dict) and "value" not in entry for entry in found.kvs)
-        if found.kvs and lacks_values and self._form is None:
+        if found.kvs and lacks_values and not self._all_empty:
             raise _rejected(
-                "the file has no values; run `etcdctl get` without --keys-only, or pass --as bytes"
-                " if all values are really empty"
+                "the file has no values; run `etcdctl get` without --keys-only, or pass"
+                " --all-empty if all values are really empty"
             )
         return found.kvs
 
@@ -204,7 +237,7 @@ class _Reader:
             return
         if entry.flags:
             self._flagged.append(entry.key)
-        self._add(self._foreign(entry.key, entry.value))
+        self._add(self._foreign(entry.key, entry.value or b""))
 
     def _read_etcd(self, fields: Any) -> None:
         entry = convert(fields, _EtcdEntry)
@@ -212,10 +245,21 @@ class _Reader:
         if entry.lease and self._ephemeral_ttl is None:
             self._ephemeral.append(key)  # even if its value does not suit --as, like a lock's
         else:
-            self._add(self._foreign(key, entry.value)._replace(ephemeral=bool(entry.lease)))
+            record = self._foreign(key, entry.value or b"")
+            self._add(record._replace(ephemeral=bool(entry.lease)))
 
-    def _foreign(self, key: str, data: bytes | None) -> Record:
-        value = from_bytes(data or b"", None if self._form == "auto" else self._form or "bytes")
+    def _foreign(self, key: str, data: bytes) -> Record:
+        value = from_bytes(data, None if self._form == "auto" else self._form or "bytes")
+        if isinstance(value, float | dict | list):
+            text = inputs.decode(data)
+            try:
+                _require_exact(json.loads(text, parse_float=_float_or_rounded))
+            except _Rounded as error:
+                if self._form == "json":
+                    advice = "--as auto keeps such a value as text"
+                    raise Malformed(f"{error}; {advice}", field="value") from None
+                self._kept_as_text.append(key)
+                value = text
         return Record(key, value, is_untyped=self._form is None)
 
     def _add(self, record: Record) -> None:
@@ -250,5 +294,8 @@ class _Reader:
             notes.append(f"skipping {named(self._folders)}: raftcoord needs no keys for folders")
         if self._flagged:
             notes.append(f"dropping Consul's flags of {named(self._flagged)}: raftcoord has none")
+        if self._kept_as_text:
+            reason = "JSON values would round a number"
+            notes.append(f"importing {named(self._kept_as_text)} as text, because {reason}")
         skipped = len(self._ephemeral) + len(self._folders)
         return Contents(list(self._puts.values()), skipped, notes)

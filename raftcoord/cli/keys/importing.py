@@ -71,7 +71,8 @@ class Import:
         except (RaftcoordError, KeyboardInterrupt):
             # The last commit may have succeeded without a response.
             done = f"at least {self._written} of {counted(len(self._pending))}"
-            warn(f"the import stopped after writing {done}; it is safe to repeat the command")
+            advice = "repeat the command before a client changes or deletes these keys"
+            warn(f"the import stopped after writing {done}; {advice}")
             raise
 
     def counts(self) -> dict[str, int]:

@@ -2,7 +2,8 @@
 
 from bisect import bisect_right
 from collections.abc import Collection, Iterator
-from decimal import Decimal
+from contextlib import suppress
+from decimal import Decimal, InvalidOperation
 from os.path import commonprefix
 from typing import Any, Final
 
@@ -35,9 +36,10 @@ def exact_entry(fields: dict[str, Any]) -> KeyEntry:
     stored = fields.get("text")
     if stored is None or stored == (encoded := encode(entry.value).decode()):
         return entry
-    if type(entry.value) is float or _with_decimals(encoded) != _with_decimals(stored):
-        return entry._replace(value=stored.encode())
-    return entry
+    with suppress(InvalidOperation):  # an exponent is too large even for a Decimal
+        if type(entry.value) is not float and _with_decimals(encoded) == _with_decimals(stored):
+            return entry
+    return entry._replace(value=stored.encode())
 
 
 def find(client: Client, names: Collection[str]) -> Iterator[dict[str, Any]]:

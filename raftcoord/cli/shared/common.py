@@ -12,8 +12,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, NoReturn
 
 import click
-from rich.cells import cell_len, set_cell_size
 
+from raftcoord.cli import importing
 from raftcoord.cli.shared.old_nodes import require_supported
 from raftcoord.cli.shared.posix import other_owner
 from raftcoord.client import Client
@@ -199,6 +199,12 @@ def refuse_as_root(path: str) -> None:
     )
 
 
+def new_client(nodes: str, ca: str | None) -> Client:
+    """Create a command's client. The first client of a process imports aiohttp."""
+    with importing("aiohttp"):
+        return Client(nodes, ca=ca)
+
+
 def with_client(command: Callable[..., None]) -> Callable[..., None]:
     """Decorate a command: add the connection options, pass a client, and report errors."""
 
@@ -206,7 +212,7 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(command)
     def run(nodes: str, ca: str | None, **values: Any) -> None:
         try:
-            with Client(nodes, ca=ca) as client:
+            with new_client(nodes, ca) as client:
                 try:
                     command(client, **values)
                 except (KeyError, NotFound, Malformed) as error:
@@ -230,6 +236,20 @@ def get(client: Client, path: str) -> Any:
     return request(client, "GET", path).value
 
 
+def width_of(text: str) -> int:
+    """Return the columns that a printable text takes in a terminal."""
+    if text.isascii():
+        return len(text)
+    from rich.cells import cell_len
+
+    return cell_len(text)
+
+
+def padded(text: str, width: int) -> str:
+    """Append spaces to a printable text that is narrower than `width`."""
+    return text + " " * (width - width_of(text))
+
+
 def show(value: Any, as_json: bool, columns: Mapping[str, Callable[[Any], object]]) -> None:
     """Print records as a table or as JSON.
 
@@ -242,8 +262,8 @@ def show(value: Any, as_json: bool, columns: Mapping[str, Callable[[Any], object
         return
     records: Sequence[Any] = value if isinstance(value, list) else [value]
     rows = [[printable(_text(cell(record))) for cell in columns.values()] for record in records]
-    widths = [max(map(cell_len, column)) for column in zip(columns, *rows, strict=True)]
-    header, *lines = ["  ".join(map(set_cell_size, row, widths)) for row in (columns, *rows)]
+    widths = [max(map(width_of, column)) for column in zip(columns, *rows, strict=True)]
+    header, *lines = ["  ".join(map(padded, row, widths)) for row in (columns, *rows)]
     if sys.stdout.isatty() and len(header) > shutil.get_terminal_size().columns:
         _show_folded(columns, rows)
     else:

@@ -13,7 +13,6 @@ from itertools import product
 from typing import Any
 
 import click
-from rich.cells import cell_len
 
 from raftcoord.cli.databases.backlog import backlog
 from raftcoord.cli.databases.recover import recover
@@ -23,10 +22,12 @@ from raftcoord.cli.shared.common import (
     echo_json,
     get,
     getter,
+    padded,
     pages,
     show,
     time_of_day,
     warn,
+    width_of,
     with_client,
 )
 from raftcoord.cli.shared.durations import short_duration
@@ -208,14 +209,14 @@ def _print_table(rows: list[dict[str, object]]) -> None:
     titles = [title for title in rows[0] if any(row[title] for row in rows)] if rows else []
     lines = [titles or ["id", "state"]]
     lines += [[printable(str(row[title] or "-")) for title in titles] for row in rows]
-    widths = [min(max(map(cell_len, column)), MAX_PADDED) for column in zip(*lines, strict=True)]
+    widths = [min(max(map(width_of, column)), MAX_PADDED) for column in zip(*lines, strict=True)]
     room = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     split = titles.index("detail") if "detail" in titles else len(widths) - 1
     texts = []
     for line in lines:
-        cells = [cell + " " * (widths[at] - cell_len(cell)) for at, cell in enumerate(line)]
+        cells = list(map(padded, line, widths))
         text = "  ".join(cells).rstrip()
-        if room is not None and cell_len(text) > room:
+        if room is not None and width_of(text) > room:
             text = f"{'  '.join(cells[:split]).rstrip()}\n    {'  '.join(cells[split:]).rstrip()}"
         texts.append(text)
     click.echo("\n".join(texts))  # each call flushes

@@ -28,8 +28,9 @@ def undone_once(record: Record) -> list[str]:
 
 def is_settling(record: Record) -> bool:
     """Return whether only second undos are left of a run, and none of them is due."""
-    pending = [part for part in record["participants"].values() if not part["acked"]]
-    return bool(undone_once(record)) and all(part.get("pause") for part in pending)
+    if not undone_once(record):
+        return False
+    return all(part.get("pause") for part in record["participants"].values() if not part["acked"])
 
 
 def is_paused(record: Record) -> bool:

@@ -22,7 +22,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import click
 
@@ -45,6 +45,8 @@ from raftcoord.errors import (
 
 if TYPE_CHECKING:
     from raftcoord.contrib.sql import Part
+
+_T = TypeVar("_T")
 
 OPTION: Final = "--database"
 LOG_EVERY: Final = 60.0
@@ -332,15 +334,16 @@ def declared_by(sagas: Mapping[Saga, str], loop: StepsLoop, *, has_dsns: bool) -
         UsageError: a `db=` cannot be relayed.
     """
     relays = []
-    for db, saga in {db: each for each in sagas for db in databases_of(each)}.items():
+    for db, users in _by_database(sagas, databases_of).items():
         try:
             db.check_relay()
         except Misused as error:
             if not has_dsns:
-                raise click.UsageError(f"{sagas[saga]}: {error.detail}; {_REMEDY}") from None
+                names = ", ".join(dict.fromkeys(sagas[saga] for saga in users))
+                raise click.UsageError(f"{names}: {error.detail}; {_REMEDY}") from None
             _log.warning("%s; check that a %s names it", error.detail, OPTION)
         else:
-            label = f"{db} ({prefix_of(saga)})"
+            label = f"{db} ({', '.join(map(prefix_of, users))})"
             relays.append(Relay(label, _Declared(db, loop), is_optional=has_dsns))
     return relays
 
@@ -350,19 +353,29 @@ def of_pollers(
 ) -> list[Relay]:
     """Return a quiet relay for each `db=` that can be relayed, unless a saga has it too."""
     of_sagas: set[object] = {db for saga in beside for db in databases_of(saga)}
-    databases: dict[Any, Poller] = {
-        db: each for each in pollers for db in poller.databases_of(each) if db not in of_sagas
-    }
     relays = []
-    for db, user in databases.items():
+    for db, users in _by_database(pollers, poller.databases_of).items():
+        if db in of_sagas:
+            continue
         try:
             db.check_relay()
         except Misused as error:
             _log.warning(_NOT_RELAYED, error.detail)
         else:
-            label = f"{db} (poller {poller.name_of(user)})"
-            relays.append(Relay(label, _Declared(db, loop), is_quiet=True))
+            names = ", ".join(f"poller {poller.name_of(each)}" for each in users)
+            relays.append(Relay(f"{db} ({names})", _Declared(db, loop), is_quiet=True))
     return relays
+
+
+def _by_database(
+    users: Iterable[_T], used_by: Callable[[_T], Iterable[Any]]
+) -> dict[Any, list[_T]]:
+    """Return the sagas or pollers of each `db=`."""
+    found: dict[Any, list[_T]] = {}
+    for user in users:
+        for db in used_by(user):
+            found.setdefault(db, []).append(user)
+    return found
 
 
 @contextmanager

@@ -118,7 +118,8 @@ class Replica:
 
     async def resume(self) -> None:
         """Start following after `inherit`, and wait briefly until the copy is current."""
-        self._start()
+        if not self.is_closed:
+            self._start()
         try:
             async with asyncio.timeout(min(self._connection.retry_timeout, STALE_AFTER)):
                 while self._confirmed_by is None:
@@ -258,6 +259,9 @@ class Replica:
         if error is not None and not isinstance(error, RaftcoordError):
             _log.error("the mirror of %r has stopped", self.prefix, exc_info=error)
         self.is_closed = True
+        # The task's traceback refers to this object. In that cycle, all values would stay in memory
+        # until the collector's next full pass.
+        self._task = None
         self._wake()
 
     async def close(self) -> None:

@@ -33,7 +33,7 @@ from raftcoord.contrib.mysql.servers import IDLE_TIMEOUTS
 from raftcoord.contrib.mysql.sessions import MySql, log
 from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.identity import PREFIX
-from raftcoord.contrib.sql.operations.driver import Rows, unusable
+from raftcoord.contrib.sql.operations.driver import BLOCK, Rows, unusable
 from raftcoord.contrib.sql.operations.parts import (
     Branch,
     Damaged,
@@ -44,7 +44,6 @@ from raftcoord.contrib.sql.operations.parts import (
     Unfinished,
     taken,
 )
-from raftcoord.contrib.sql.operations.portable import BLOCK
 from raftcoord.contrib.sql.operations.portable_records import PortableRecords
 
 GRACE: Final = 5.0

@@ -6,13 +6,13 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Any, Final
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 from raftcoord.client import Misused
 from raftcoord.contrib.postgres import branches, copies, keys
 from raftcoord.contrib.postgres.preparing import Preparing
 from raftcoord.contrib.postgres.schema import BRANCHES
-from raftcoord.contrib.postgres.timeouts import INSUFFICIENT_PRIVILEGE, sqlstate
+from raftcoord.contrib.postgres.timeouts import INSUFFICIENT_PRIVILEGE, UNDEFINED_TABLE, sqlstate
 from raftcoord.contrib.sql.operations.parts import Branch, Location, Parts, Unfinished, taken
 from raftcoord.errors import Malformed
 
@@ -25,7 +25,8 @@ _OUTCOMES: Final = {"55000": "busy", INSUFFICIENT_PRIVILEGE: "forbidden"}
 
 _ready: WeakSet[Any] = WeakSet()
 """The connections whose database has passed `check`."""
-_ready_for_keys: WeakSet[Any] = WeakSet()
+_ready_for_keys: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
+"""For each connection, the `Location.database` whose table of keys it has checked."""
 
 
 class PostgresParts(Parts):
@@ -33,20 +34,27 @@ class PostgresParts(Parts):
 
     def __init__(self, db: Preparing) -> None:
         self._db = db
+        # asyncpg's pool lends each connection in a new proxy, which has no public name for it.
+        self._connection = getattr(db.connection, "_con", db.connection)
+        self._may_create = False
 
     async def check(self, *, create: bool = True) -> None:
         """Check the connection and the tables. Without `create`, missing tables raise Misused."""
         self._db.check_idle()
-        if self._db.connection not in _ready:
+        self._may_create = create
+        if self._connection not in _ready:
             await self._set_up(create=create)
-            with suppress(TypeError):  # asyncpg's pool lends proxies without weak references
-                _ready.add(self._db.connection)
+            with suppress(TypeError):  # another proxy may allow no weak references
+                _ready.add(self._connection)
 
-    async def check_keys(self) -> None:
-        if self._db.connection not in _ready_for_keys:
-            await keys.create_table(self._db)
-            with suppress(TypeError):  # as in `check`
-                _ready_for_keys.add(self._db.connection)
+    async def check_keys(self, location: Location) -> None:
+        # A schema that another connection has created again has a new id, and may lack the table.
+        with suppress(TypeError):  # as in `check`
+            if _ready_for_keys.get(self._connection) == location.database:
+                return
+        await keys.create_table(self._db)
+        with suppress(TypeError):
+            _ready_for_keys[self._connection] = location.database
 
     async def _set_up(self, *, create: bool) -> None:
         query = (
@@ -81,6 +89,15 @@ class PostgresParts(Parts):
             raise
 
     async def locate(self) -> Location:
+        try:
+            return await copies.locate(self._db)
+        except Exception as error:
+            if sqlstate(error) not in UNDEFINED_TABLE:
+                raise
+        # The schema was dropped after this connection's checks, for example between two tests.
+        with suppress(TypeError):  # as in `check`
+            _ready.discard(self._connection)
+        await self.check(create=self._may_create)
         return await copies.locate(self._db)
 
     async def is_own(self, here: Location, part: Location) -> bool:

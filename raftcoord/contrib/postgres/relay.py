@@ -61,12 +61,16 @@ def now_if_used(db: Preparing, table: LiteralString) -> Moment | None:
 
     Such a table needs no rights: SETUP also creates it if it is not used.
     """
-    query = (
-        "select date_part('epoch', now()), txid_current_snapshot()::text,"
-        f" pg_relation_size(to_regclass('raftcoord.{table}')) > 0"
-    )
-    now, version, is_used = look(db, query)
-    return Moment(now, version) if is_used else None
+    (moment,) = now_of_each(db, table)
+    return moment
+
+
+def now_of_each(db: Preparing, *tables: LiteralString) -> list[Moment | None]:
+    """Return `now_if_used` for each table, in one read."""
+    sizes = ", ".join(f"pg_relation_size(to_regclass('raftcoord.{table}'))" for table in tables)
+    query = f"select date_part('epoch', now()), txid_current_snapshot()::text, {sizes}"
+    now, version, *found = look(db, query)
+    return [Moment(now, version) if size else None for size in found]
 
 
 def deliver(

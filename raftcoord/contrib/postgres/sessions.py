@@ -4,18 +4,20 @@ import json
 import sys
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from typing import Any, Final, LiteralString, NoReturn
 
 from raftcoord.client import Misused
 from raftcoord.contrib.postgres import blockers, schema, timeouts
-from raftcoord.contrib.postgres.timeouts import INSUFFICIENT_PRIVILEGE, sqlstate
+from raftcoord.contrib.postgres.timeouts import INSUFFICIENT_PRIVILEGE, UNDEFINED_TABLE, sqlstate
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import (
+    BLOCK,
     FENCE_ALONE,
     MESSAGE_ALONE,
     RUN_ALONE,
     Barrier,
+    Discard,
     Driver,
     Fence,
     Outgoing,
@@ -31,8 +33,6 @@ from raftcoord.contrib.sql.orms.wrappers import kind_of
 from raftcoord.errors import Malformed
 
 SERIALIZATION_FAILURE: Final = "40001"
-_UNDEFINED_TABLE: Final = "42P01", "3F000"
-"""A missing table, and a missing schema."""
 _TRANSACTION_ENDED: Final = "25P01", "25P02", "3B001"
 """No transaction, a failed one, and a missing savepoint, such as that of a SQLAlchemy session."""
 REPLICATION_WAIT: Final = "SyncRepWaitForLSN"
@@ -72,15 +72,19 @@ from pg_advisory_xact_lock(hashtextextended(%s::text, hashtext('raftcoord')))
 
 # A duplicate writes too, so its commit waits until the original's commit is durable. Above read
 # committed, the statement fails if a concurrent request commits first, and is then retried.
-_LOCK_STEP: Final = """
-insert into raftcoord.steps (id, participant, cluster, transaction) values (%s, %s, %s, %s)
+# The row goes into a local setting, because psycopg2 returns only the rows of the last statement,
+# and asyncpg only their count. A query of the table would take a predicate lock.
+_LOCK_STEP: Final = f"""
+insert into raftcoord.steps (id, participant, cluster, transaction) values (%s)
 on conflict (id, participant) do update set at = now(), unfinished = steps.unfinished + 1,
     cluster = excluded.cluster, transaction = excluded.transaction
-returning state, result, unfinished
+returning set_config('raftcoord.step', concat_ws(' ', unfinished, state, result), true) is null;
+{BLOCK};
+select 1 where current_setting('raftcoord.step') = '1 new null'
 """
 # Not UPDATE: its predicate lock would make unrelated serializable steps fail each other.
 _RECORD_STEP: Final = f"""
-insert into raftcoord.steps (id, participant, cluster, transaction) values (%s, %s, %s, %s)
+insert into raftcoord.steps (id, participant, cluster, transaction) values (%s)
 on conflict (id, participant) do update set state = %s, result = %s, unfinished = 0
 returning {schema.DURABLE}
 """
@@ -96,9 +100,24 @@ def literal(text: str) -> str:
     return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
 
 
+def _as_if_bound(text: str) -> str:
+    """Return SQL, in ASCII, for the value that the server would store for a text parameter."""
+    if text.isascii() and text.isprintable():
+        return literal(text)
+    # Not `literal`: Python's Japanese codecs encode the yen sign as a backslash.
+    sent = f"convert(decode('{text.encode().hex()}', 'hex'), 'UTF8', pg_client_encoding())"
+    return f"convert_from({sent}, pg_client_encoding())"
+
+
+def _values_of(barrier: Barrier) -> str:
+    """Return the SQL for the first four columns of a barrier row."""
+    return f"{', '.join(map(_as_if_bound, barrier[:3]))}, {barrier.transaction:d}"
+
+
 class Postgres(Driver):
     """A connection to PostgreSQL. Each feature creates its tables in the caller's transaction."""
 
+    aborts_at_errors = True
     steps_table = "raftcoord.steps"
     runs_table = "raftcoord.runs"
     now = "date_part('epoch', clock_timestamp())"
@@ -106,6 +125,8 @@ class Postgres(Driver):
     skip_locked = "for update skip locked"
     _may_lack_fences = False
     """A round owns its transaction, so it looks for the table only after it has missed it."""
+    _may_lack_steps = False
+    """The same for a step."""
 
     @abstractmethod
     async def run(self, query: LiteralString, *values: object) -> Rows:
@@ -167,17 +188,16 @@ class Postgres(Driver):
             raise Misused(text, reason="autocommit")
 
     async def _ensure_table(
-        self, table: LiteralString, create: LiteralString, *, evaluate: LiteralString = "1"
+        self, table: LiteralString, create: LiteralString, *, before: LiteralString = ""
     ) -> None:
         """Create a table if it is missing. Only that needs PL/pgSQL, which the role may lack.
 
         Args:
             create: the table's statement in `schema`.
-            evaluate: SQL expression to evaluate in either case, without a round trip of its own.
+            before: SQL statement, with its semicolon, to execute first in the same round trip.
         """
-        query = f"select {evaluate}"
-        if not await self.has_rows(f"{query} where {_exists(table)}"):
-            await self.run(f"{query};{create}")
+        if not await self.has_rows(f"{before}select 1 where {_exists(table)}"):
+            await self.run(create)
 
     async def create_tables(self) -> None:
         self.check_writable()
@@ -244,7 +264,7 @@ class Postgres(Driver):
             with self.explain_rights("runs"):
                 yield
         except Exception as error:
-            if sqlstate(error) not in _UNDEFINED_TABLE:
+            if sqlstate(error) not in UNDEFINED_TABLE:
                 raise
             raise no_table_of_runs(self.runs_table) from error
 
@@ -271,7 +291,11 @@ class Postgres(Driver):
         return sqlstate(error.__cause__ or error) == SERIALIZATION_FAILURE  # Django wraps it
 
     async def make_durable(self) -> None:
-        await self.run(f"select {schema.DURABLE}")
+        await self._run_last(f"select {schema.DURABLE}")
+
+    async def _run_last(self, query: LiteralString, *values: object) -> None:
+        """Execute the last statements of a transaction whose commit `replicated` checks."""
+        await self.run(query, *values)
 
     @scope
     async def stepping(self, expires_in: float | None) -> AsyncIterator[None]:
@@ -280,16 +304,24 @@ class Postgres(Driver):
         self.check_idle()  # psycopg skips the commit without an error if the connection was closed
 
     async def lock_step(self, barrier: Barrier, expires_in: float | None) -> Progress | None:
-        limits = "1" if expires_in is None else timeouts.limit_waits(expires_in)
+        limits = "" if expires_in is None else f"select {timeouts.limit_waits(expires_in)};"
         try:
             with self.explain_rights("steps"):
-                await self._ensure_table("steps", schema.STEPS, evaluate=limits)
-                (row,) = await self.run(_LOCK_STEP, *barrier)
+                # A second transaction would lack the effect of a hook that runs only once.
+                if self._may_lack_steps or self.orm.may_have_run_hooks():
+                    await self._ensure_table("steps", schema.STEPS, before=limits)
+                is_new = await self.has_rows(limits + _LOCK_STEP % _values_of(barrier))
         except Exception as error:
-            if sqlstate(error) != SERIALIZATION_FAILURE:
+            if sqlstate(error) in UNDEFINED_TABLE and not self._may_lack_steps:
+                self._may_lack_steps = True
+            elif sqlstate(error) != SERIALIZATION_FAILURE:
                 raise
             return None
-        return Progress(*row)
+        if is_new:
+            return Progress(state="new", result="null", unfinished=1)
+        ((row,),) = await self.run("select current_setting(%s)", "raftcoord.step")
+        unfinished, state, result = row.split(" ", 2)
+        return Progress(state=state, result=result, unfinished=int(unfinished))
 
     @scope
     async def around_block(self) -> AsyncIterator[None]:
@@ -301,11 +333,29 @@ class Postgres(Driver):
                 error.add_note(cause)
             raise
 
-    def savepoint(self) -> AbstractAsyncContextManager[object]:
-        return self.transaction()  # each driver nests it
+    @scope
+    async def savepoint(self) -> AsyncIterator[None]:
+        try:
+            yield
+        except Discard:
+            await self.run(f"rollback to {BLOCK}")
+            raise
+        except Exception as error:  # the whole transaction is rolled back
+            if timeouts.is_timeout(error):  # but first, `around_block` has queries
+                with suppress(Exception):
+                    await self.run(f"rollback to {BLOCK}")
+            raise
 
     async def record_step(self, barrier: Barrier, state: str, result: str) -> None:
-        await self.run(_RECORD_STEP, *barrier, state, result)
+        if result == "null":
+            values = _values_of(barrier), literal(state), literal(result)
+            await self._run_last(f"release {BLOCK};{_RECORD_STEP % values}")
+            return
+        # The server logs the text of a failed statement, so the result gets a statement of its own.
+        # As a parameter, it is not even in that text, except with psycopg2.
+        await self.run(f"release {BLOCK}")
+        statement = _RECORD_STEP % ("%s, %s, %s, %s", "%s", "%s")
+        await self._run_last(statement, *barrier, state, result)
 
     async def begin_round(self, fences: Sequence[Fence], timeout: float, *, writes: bool) -> bool:
         if not fences:
@@ -325,7 +375,7 @@ class Postgres(Driver):
                         after=f" || {timeouts.AFTER_FIRST_LOCK}" if each is fences[-1] else "",
                     )
         except Exception as error:
-            if sqlstate(error) in _UNDEFINED_TABLE and not self._may_lack_fences:
+            if sqlstate(error) in UNDEFINED_TABLE and not self._may_lack_fences:
                 self._may_lack_fences = True
             elif sqlstate(error) != SERIALIZATION_FAILURE:
                 raise

@@ -19,6 +19,8 @@ MIN_TIMEOUT: Final = 200
 MAX_TIMEOUT: Final = 2**31 - 1
 """Most milliseconds that PostgreSQL accepts: almost 25 days, while a saga may take 30."""
 INSUFFICIENT_PRIVILEGE: Final = "42501"
+UNDEFINED_TABLE: Final = "42P01", "3F000"
+"""A missing table, and a missing schema."""
 AFTER_FIRST_LOCK: Final = (
     "set_config('lock_timeout', current_setting('raftcoord.lock_timeout'), true)"
 )

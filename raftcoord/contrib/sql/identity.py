@@ -8,12 +8,15 @@ only member of a ring. Backups contain it, so a restored cluster finishes the pa
 from __future__ import annotations
 
 import secrets
+import time
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import quote
+from weakref import WeakKeyDictionary
 
 from raftcoord.client import AsyncClient, Client
 from raftcoord.client.extensions import request_with_either
+from raftcoord.client.leases import Lease
 from raftcoord.contrib.sql.blocking import complete
 from raftcoord.errors import UnknownRing, VersionConflict
 
@@ -21,6 +24,19 @@ PREFIX: Final = "raftcoord:"
 """Prefix of the names of all parts, of every cluster."""
 RING: Final = "raftcoord/identity"
 _TARGET: Final = f"/v1/rings/{quote(RING, safe='')}"
+MAX_AGE: Final = 1.0
+"""Seconds for which a session reuses the identity. If an operator deletes the ring, recovery takes
+the parts that begin within this time for a former cluster's, like those that had already begun."""
+
+
+class _Fetched(NamedTuple):
+    """A prefix, and `time.monotonic()` before its request."""
+
+    prefix: str
+    time: float
+
+
+_fetched: WeakKeyDictionary[Lease, _Fetched] = WeakKeyDictionary()
 
 
 def prefix_of(client: Client) -> str:
@@ -34,6 +50,20 @@ async def fetch_prefix(client: Client | AsyncClient) -> str:
     It is not cached: a client outlives a cluster that is replaced by one of the same name.
     """
     return f"{PREFIX}{await _fetch_identity(client)}:"
+
+
+async def prefix_in_session(client: Client | AsyncClient, lease: Lease) -> str:
+    """Return the result of `fetch_prefix`, once the cluster has begun a transaction in a session.
+
+    A cluster that replaces another rejects that one's sessions. So the cluster that has accepted
+    this session is the one whose identity the session's previous transaction has fetched.
+    """
+    now = time.monotonic()
+    fetched = _fetched.get(lease)
+    if fetched is None or now >= fetched.time + MAX_AGE:
+        fetched = _Fetched(await fetch_prefix(client), now)
+        _fetched[lease] = fetched
+    return fetched.prefix
 
 
 def gid_of(prefix: str, number: int, participant: str) -> str:

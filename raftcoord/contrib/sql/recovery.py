@@ -205,6 +205,11 @@ class Recovery:
             sent = self._delivery.deliver(wait)
         return [Part(*message) for message in sent]
 
+    @property
+    def has_waiting_order(self) -> bool:
+        """Whether the last delivery has left rows behind an unfinished one."""
+        return self._delivery.has_waiting_order
+
     def clean_up(self) -> bool:
         """Delete one slice of old rows, or check one of runs. Return whether more may be left."""
         if self._slices is not None:

@@ -17,7 +17,7 @@ from raftcoord.commands import TransactionBounds
 from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.blocking import complete
 from raftcoord.contrib.sql.operations.driver import Driver, Outgoing, unusable
-from raftcoord.contrib.sql.orms import begin_hooks
+from raftcoord.contrib.sql.orms import alchemy_private, begin_hooks
 from raftcoord.contrib.sql.orms.sessions import wrappers_of
 from raftcoord.contrib.sql.orms.state import is_in_atomic
 from raftcoord.contrib.sql.outbox import as_stored, new_key, to_json_value
@@ -220,4 +220,4 @@ async def _read_alone(db: Driver, key: str) -> Row | None:
             return await _read(db, key)
     finally:
         for wrapper in wrappers_of([db]):
-            begin_hooks.mark_due(wrapper)
+            begin_hooks.mark_due(wrapper, alchemy_private.connected_sessions())

@@ -252,8 +252,10 @@ async def _step(db: Driver, message: Message) -> AsyncIterator[Step]:
                 if progress is None:
                     continue
                 current = Step(message, *progress, table=db.steps_table)
+                # In MySQL and SQLite, a session needs its own savepoint to notice a failed fence.
+                block = sessions.block(has_savepoint=db.aborts_at_errors)
                 with suppress(Discard):
-                    async with db.around_block(), savepoint(db), sessions.block():
+                    async with db.around_block(), savepoint(db), block:
                         with current._block():
                             yield current
                 await db.record_step(barrier, *current._record())

@@ -27,7 +27,7 @@ def nodes_of(places: ClusterLayout, only: int | None) -> list[NodeLayout]:
     state = State.read(places.state)
     if state is None:
         raise ClusterError(f"there is no cluster in {places.shown()}{places.elsewhere()}")
-    nodes = places.nodes(len(state.stages), state.port, secure=state.secure)
+    nodes = state.nodes(places)
     if only is None:
         return nodes
     if only > len(nodes):

@@ -36,6 +36,7 @@ class UpOptions:
     Attributes:
         nodes: number of nodes; None for the stored number, or 3.
         port: the first node's port; None for the stored port, or 8080.
+        peers_port: the first node's peer port; None for the stored one, or its port + 10,000.
         backup: a file to restore into a new cluster.
         secure: whether to switch the nodes to TLS permanently.
         callbacks: whether to allow loopback callbacks from now on.
@@ -45,6 +46,7 @@ class UpOptions:
     places: ClusterLayout
     nodes: int | None
     port: int | None
+    peers_port: int | None
     restart: bool
     backup: Path | None = None
     secure: bool = False
@@ -100,10 +102,11 @@ def up(options: UpOptions) -> int:
     try:
         create_folder(options.places)
         with held(options.places) as folder:
-            state = folder.settle(options.nodes, options.port)
+            state = folder.settle(options.nodes, options.port, options.peers_port)
             _end_orphans(options.places)
-            nodes = options.places.nodes(len(state.stages), state.port)
-            check_ports(nodes, _port_advice(folder, state.port))
+            nodes = state.nodes(options.places)
+            peers_advice = "choose others with --peers-port" if folder.state is None else None
+            check_ports(nodes, _port_advice(folder, state.port), peers_advice)
             if options.backup is not None:
                 folder.schedule_restore(state, options.backup)
             state.secure = state.secure or options.secure
@@ -261,6 +264,8 @@ def _arguments(options: UpOptions) -> list[str]:
         arguments += ["--nodes", str(options.nodes)]
     if options.port is not None:
         arguments += ["--port", str(options.port)]
+    if options.peers_port is not None:
+        arguments += ["--peers-port", str(options.peers_port)]
     if not options.restart:
         arguments.append("--no-restart")
     if options.secure:

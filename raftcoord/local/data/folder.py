@@ -17,6 +17,7 @@ from raftcoord.local.data.layout import (
     MOST_NODES,
     ClusterLayout,
     NodeLayout,
+    check_ranges,
 )
 from raftcoord.local.data.lock import acquire
 from raftcoord.local.data.settings import add_settings, read_settings
@@ -80,8 +81,7 @@ class DataFolder:
         return self.state
 
     def nodes(self) -> list[NodeLayout]:
-        known = self.known
-        return self.places.nodes(len(known.stages), known.port, secure=known.secure)
+        return self.known.nodes(self.places)
 
     def trust(self) -> ssl.SSLContext | None:
         """Return the TLS context for requests to the nodes, or None if they use plain HTTP."""
@@ -101,7 +101,7 @@ class DataFolder:
         os.ftruncate(self._lock, 0)
         os.pwrite(self._lock, json.dumps(holder).encode(), 0)
 
-    def settle(self, nodes: int | None, port: int | None) -> State:
+    def settle(self, nodes: int | None, port: int | None, peers_port: int | None = None) -> State:
         """Check the options against the stored state and return it, or return a new, unsaved
         state."""
         state = self.state
@@ -114,7 +114,9 @@ class DataFolder:
                     f"{self.places.shown()} holds data of {', '.join(strays)} but no state.json;"
                     " put that file back, or give another folder with --data"
                 )
-            return State.fresh(nodes or DEFAULT_NODES, port or DEFAULT_PORT)
+            state = State.fresh(nodes or DEFAULT_NODES, port or DEFAULT_PORT, peers_port)
+            check_ranges(state.nodes(self.places))
+            return state
         if state.wiping:
             raise ClusterError(
                 f"a wipe of {self.places.shown()} was interrupted; finish it with"
@@ -131,11 +133,15 @@ class DataFolder:
                 f"{self.places.shown()} holds a cluster of {len(state.stages)} nodes, not of"
                 f" {nodes}; leave --nodes out, or give another folder with --data"
             )
-        if port is not None and port != state.port:
-            raise ClusterError(
-                f"the cluster in {self.places.shown()} was made with --port {state.port}; leave"
-                " --port out, or give another folder with --data for another cluster"
-            )
+        for option, given, stored in (
+            ("--port", port, state.port),
+            ("--peers-port", peers_port, state.peers_port),
+        ):
+            if given is not None and given != stored:
+                raise ClusterError(
+                    f"the cluster in {self.places.shown()} was made with {option} {stored}; leave"
+                    f" {option} out, or give another folder with --data for another cluster"
+                )
         had_data = any(stage in ("made", "joining") for stage in state.stages.values())
         if had_data and not _any_has_data(self.nodes()):
             raise ClusterError(
@@ -146,7 +152,7 @@ class DataFolder:
 
     def schedule_restore(self, state: State, backup: Path) -> None:
         """Schedule a restore from a backup. The cluster must not have data yet."""
-        if any(node.has_journal() for node in self.places.nodes(len(state.stages), state.port)):
+        if any(node.has_journal() for node in state.nodes(self.places)):
             raise ClusterError(
                 f"{self.places.shown()} holds a cluster already; a backup makes a new one: give"
                 " another folder with --data"

@@ -17,9 +17,12 @@ from raftcoord.shared import system
 
 HOST = "127.0.0.1"
 PEER_OFFSET = 10_000
+"""Default distance from a node's HTTP port to its peer port."""
 DEFAULT_PORT = 8080
 DEFAULT_NODES, MOST_NODES = 3, 9
-LAST_PORT = 65_535 - PEER_OFFSET - MOST_NODES
+MAX_PORT = 65_535
+LAST_PORT = MAX_PORT - PEER_OFFSET - MOST_NODES
+"""Highest base port that leaves room for the default peer ports of any number of nodes."""
 PORT_STEP = 10
 """Distance between the base ports that `free_port` chooses from."""
 
@@ -47,9 +50,10 @@ class NodeLayout:
     """Paths and addresses of one node.
 
     Attributes:
-        port: the HTTP port. The peer port is PEER_OFFSET higher.
+        port: the HTTP port.
         secure: whether the node uses TLS.
         moved_data: its data folder, if that is not in the cluster's folder.
+        peer_offset: distance from the HTTP port to the peer port; may be negative.
     """
 
     number: int
@@ -57,6 +61,7 @@ class NodeLayout:
     port: int
     secure: bool = False
     moved_data: Path | None = None
+    peer_offset: int = PEER_OFFSET
 
     @property
     def id(self) -> str:
@@ -76,7 +81,7 @@ class NodeLayout:
 
     @property
     def peer_port(self) -> int:
-        return self.port + PEER_OFFSET
+        return self.port + self.peer_offset
 
     @property
     def http(self) -> str:
@@ -176,9 +181,11 @@ class ClusterLayout:
     def authority(self) -> Path:
         return self.certificates / "ca.pem"
 
-    def nodes(self, count: int, port: int, *, secure: bool = False) -> list[NodeLayout]:
+    def nodes(
+        self, count: int, port: int, *, secure: bool = False, peer_offset: int = PEER_OFFSET
+    ) -> list[NodeLayout]:
         return [
-            NodeLayout(number, self.folder, port + number - 1, secure)
+            NodeLayout(number, self.folder, port + number - 1, secure, peer_offset=peer_offset)
             for number in range(1, count + 1)
         ]
 
@@ -211,17 +218,44 @@ class ClusterLayout:
             return str(self.folder)
 
 
-def check_ports(nodes: list[NodeLayout], advice: str) -> None:
-    """Raise ClusterError for the first port that is in use, or cannot be used."""
+def check_ranges(nodes: list[NodeLayout]) -> None:
+    """Raise ClusterError if the nodes' ports exceed the highest one, or their ranges overlap."""
+    first = nodes[0]
+    last = nodes[-1]
+    peers_option = f"--peers-port, which defaults to {PEER_OFFSET} above --port"
+    for port, option in ((last.port, "--port"), (last.peer_port, peers_option)):
+        if port > MAX_PORT:
+            raise ClusterError(
+                f"{last.id} would need port {port}, but the highest is {MAX_PORT}; choose a lower"
+                f" {option}"
+            )
+    if abs(first.peer_offset) < len(nodes):
+        raise ClusterError(
+            f"the ports for callers, from {first.port}, overlap those for peers, from"
+            f" {first.peer_port}; choose a --port and a --peers-port that differ by at least"
+            f" {len(nodes)}"
+        )
+
+
+def check_ports(nodes: list[NodeLayout], advice: str, peers_advice: str | None = None) -> None:
+    """Raise ClusterError for the first port that is in use, or cannot be used.
+
+    Args:
+        advice: the end of the message.
+        peers_advice: replaces `advice` if that port is a peer port.
+    """
     for node in nodes:
-        for port, use in ((node.port, "callers"), (node.peer_port, "peers")):
+        for port, use, remedy in (
+            (node.port, "callers", advice),
+            (node.peer_port, "peers", peers_advice or advice),
+        ):
             if (error := _bind_error(port)) is None:
                 continue
             problem = f"cannot be used ({error.strerror})"
             if error.errno == errno.EADDRINUSE:
                 problem = "is in use by another program"
             raise ClusterError(
-                f"port {port}, which {node.id} needs for its {use}, {problem}; {advice}"
+                f"port {port}, which {node.id} needs for its {use}, {problem}; {remedy}"
             )
 
 

@@ -21,6 +21,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Literal
 
+from raftcoord.local.data.layout import PEER_OFFSET, ClusterLayout, NodeLayout
 from raftcoord.local.errors import ClusterError
 from raftcoord.shared import system
 
@@ -40,6 +41,8 @@ class State:
         restoring: set until all nodes have restored the backup, so that none starts empty.
         secure: whether the nodes use TLS.
         recovering: the surviving node, while a recovery is in progress.
+        peer_offset: distance from each node's port to its peer port. It is fixed, because the
+            nodes' data contains the members' addresses. The file omits the default.
     """
 
     cluster: str
@@ -50,11 +53,23 @@ class State:
     secure: bool = False
     recovering: str | None = None
     format: int = FORMAT
+    peer_offset: int = PEER_OFFSET
 
     @classmethod
-    def fresh(cls, nodes: int, port: int) -> State:
+    def fresh(cls, nodes: int, port: int, peers_port: int | None = None) -> State:
         stages: dict[str, Stage] = {f"n{number}": "new" for number in range(1, nodes + 1)}
-        return cls(new_name(), port, stages)
+        peer_offset = PEER_OFFSET if peers_port is None else peers_port - port
+        return cls(new_name(), port, stages, peer_offset=peer_offset)
+
+    @property
+    def peers_port(self) -> int:
+        """The first node's peer port."""
+        return self.port + self.peer_offset
+
+    def nodes(self, places: ClusterLayout) -> list[NodeLayout]:
+        """Return the paths and addresses of the nodes."""
+        count = len(self.stages)
+        return places.nodes(count, self.port, secure=self.secure, peer_offset=self.peer_offset)
 
     @classmethod
     def read(cls, file: Path) -> State | None:
@@ -73,6 +88,7 @@ class State:
                 raw["format"] == FORMAT
                 and isinstance(raw["cluster"], str)
                 and isinstance(raw["port"], int)
+                and isinstance(raw.get("peer_offset", PEER_OFFSET), int)
                 and list(stages) == [f"n{number}" for number in range(1, len(stages) + 1)] != []
                 and set(stages.values()) <= set(STAGES)
             )
@@ -87,7 +103,10 @@ class State:
         return state
 
     def write(self, file: Path) -> None:
-        write_whole(file, json.dumps(asdict(self), indent=1) + "\n")
+        fields = asdict(self)
+        if self.peer_offset == PEER_OFFSET:  # 0.8.0 rejects a file with this field
+            del fields["peer_offset"]
+        write_whole(file, json.dumps(fields, indent=1) + "\n")
 
 
 def new_name() -> str:

@@ -1,6 +1,8 @@
 """The choice of the operations that a commit runs, and the limit on its work."""
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterable
+from itertools import accumulate
 
 from msgspec import Struct, field
 
@@ -46,12 +48,16 @@ class Plan(Struct):
         """Further keys that the commit may compare or change."""
         return KeyBounds.COMMIT_KEYS - self.spent_keys
 
-    def can_spend(self, size: int) -> bool:
-        """Return whether the commit may touch one more key, whose entry has this size."""
-        return self.keys_left > 0 and self.spent_bytes + size <= KeyBounds.COMMIT_BYTES
+    def spend_on_first(self, sizes: list[int]) -> int:
+        """Count as many keys with entries of these sizes as the limits allow. Return how many."""
+        totals = list(accumulate(sizes[: self.keys_left], initial=self.spent_bytes))
+        count = bisect_right(totals, KeyBounds.COMMIT_BYTES) - 1
+        self.spent_keys += count
+        self.spent_bytes = totals[count]
+        return count
 
     def spend(self, size: int) -> None:
-        """Count a key that is compared or changed. Raises LimitReached unless `can_spend`."""
+        """Count a key that is compared or changed. Raises LimitReached beyond the limits."""
         self.spent_keys += 1
         self.spent_bytes += size
         if self.spent_keys > KeyBounds.COMMIT_KEYS:

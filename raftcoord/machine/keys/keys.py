@@ -10,6 +10,7 @@ and watches agree.
 
 import re
 from collections.abc import Iterator
+from itertools import islice
 from typing import Any, Final, Self
 
 from msgspec import Raw
@@ -39,7 +40,7 @@ from raftcoord.machine.events import Collection
 from raftcoord.machine.keys.change_index import ChangeIndex
 from raftcoord.machine.keys.conditions import Plan
 from raftcoord.machine.keys.history import History
-from raftcoord.machine.keys.records import ABSENT, NO_ENTRY, Entry, KeyChange, Packed
+from raftcoord.machine.keys.records import ABSENT, NO_ENTRY, Entry, KeyChange, Packed, unpack
 from raftcoord.machine.resource import Gauge, Resource, handles
 from raftcoord.machine.sessions import Sessions
 from raftcoord.machine.store.accounts import Cost
@@ -51,6 +52,8 @@ from raftcoord.shared.incremental import Incremental
 KEYS: Final = Collection("keys", has_names=True)
 """Keys have no events in the change feed; their watches read the `history`."""
 
+DELETED_PER_YIELD: Final = 2_048
+"""Bytes of entries after which a deletion begins a new step. The smallest entry has 10."""
 HOLDING: Final = "key"
 _TIMER: Final = "key-ttl"
 _COMPACTED: Final = "key-compacted"
@@ -233,17 +236,18 @@ class KeyStore(Resource):
             # as the cost of resuming it, and double its slice; see `consensus.timing.slice_timer`.
             yield
         found = self.rows(delete.span, min(delete.limit or plan.keys_left, plan.keys_left) + 1)
-        keys: list[bytes] = []
-        for key, packed in found.items():
-            if delete.limit and not (len(keys) < delete.limit and plan.can_spend(len(packed))):
-                break
-            plan.spend(len(packed))
-            keys.append(key)
-        for number, key in enumerate(keys):
-            if number:
+        sizes = list(map(len, found.values()))
+        count = plan.spend_on_first(sizes[: delete.limit or None])
+        if count < len(found) and not delete.limit:
+            plan.spend(sizes[count])  # raises the error of the limit that this key exceeds
+        step_bytes = 0
+        for key, packed in islice(found.items(), count):
+            if step_bytes >= DELETED_PER_YIELD:
+                step_bytes = 0
                 yield
-            self._write(key, None, self.table[key], plan.version)
-        return len(keys), len(keys) < len(found)
+            step_bytes += len(packed)
+            self._write(key, None, unpack(packed), plan.version)
+        return count, count < len(found)
 
     def _write(self, key: bytes, new: Entry | None, old: Entry, version: int) -> None:
         """Replace or delete an entry, with its holding and its deadline, and record the change."""

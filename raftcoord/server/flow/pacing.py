@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TypeVar
 
-from raftcoord.server.collector import paused
+from raftcoord.server.collector import allow_for_backlog, paused
 from raftcoord.shared.incremental import Incremental
 
 BUDGET = 0.005
@@ -50,6 +50,8 @@ class Pacer:
             async with self._long_jobs:
                 while not result:
                     result = self._advance(work, await self.next_turn())
+                    # A lookup may be building a large ring, whose new chunks make a pass slow.
+                    allow_for_backlog(False)
         return result[0]
 
     def _advance(self, work: Incremental[_T], until: float) -> list[_T]:

@@ -10,7 +10,7 @@ and a new connection costs three writes. Once a thousand callers have left, it i
 So the length has a limit, which follows what the callers do; see `_State`.
 
 The limit rejects a request on arrival. After a wait, that costs half as much again, because the
-request has left the processor's cache, and the garbage collector has visited it.
+request has left the processor's cache, and the garbage collector may have visited it.
 
 Source: Nagle: On Packet Switches with Infinite Storage (RFC 970), for taking turns and for the
 collapse of a queue whose wait exceeds its callers' patience.
@@ -26,6 +26,7 @@ from typing import Final
 from msgspec import Struct
 
 from raftcoord.consensus.timing import Timing
+from raftcoord.server.collector import allow_for_backlog
 
 STARTS_PER_TURN: Final = 64
 """With 32, the fixed cost of a log entry or a read barrier lowers the throughput by a quarter."""
@@ -208,8 +209,11 @@ class StartQueue:
 
     def _begin_turn(self) -> None:
         if not self._waiting:
+            if self._arrivals > STARTS_PER_TURN:
+                allow_for_backlog(False)
             self._arrivals = 0
             return
+        allow_for_backlog(not self._is_behind())  # slow entries may be building large rings
         loop = self._loop
         now = self._served_at = loop.time()
         is_long = self._serve(now) > self._long_wait and self.length > LONG_QUEUE

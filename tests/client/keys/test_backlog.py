@@ -65,6 +65,19 @@ def test_one_visit_serves_many_reads(
     assert len(visits) == 2
 
 
+@pytest.mark.parametrize("by_commit", [False, True])
+def test_a_reader_that_keeps_up_needs_no_visit_for_a_change_that_has_arrived(
+    watch: KeyWatch, monkeypatch: pytest.MonkeyPatch, by_commit: bool
+) -> None:
+    visits, wait = [], Background.wait
+    monkeypatch.setattr(Background, "wait", lambda *given: visits.append(1) or wait(*given))
+    reads = map(keys_of, watch.commits() if by_commit else zip(watch))
+    for key in "abc":
+        receive(watch, key)
+        assert next(reads) == key
+    assert len(visits) == 1
+
+
 @pytest.mark.parametrize("at_once", [1, 2, 100])
 def test_changes_and_whole_commits_alternate(
     watch: KeyWatch, monkeypatch: pytest.MonkeyPatch, at_once: int

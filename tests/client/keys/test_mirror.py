@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import queue
 import threading
+import weakref
 
 import pytest
 
@@ -51,6 +53,18 @@ def test_a_mirror_is_complete_on_entry_and_reports_each_commit(
         ]
 
     driver.run(scenario)
+
+
+def test_a_closed_mirror_is_freed_without_the_collector(cluster: InspectedCluster) -> None:
+    with cluster.client() as client:
+        gc.disable()
+        try:
+            with client.keys.mirror() as mirror:
+                replica = weakref.ref(mirror._replica)
+            del mirror
+            wait_for(lambda: replica() is None, "the copy to be freed", interval=0.005)
+        finally:
+            gc.enable()
 
 
 def test_waiting_for_all_writes_needs_no_confirmation(

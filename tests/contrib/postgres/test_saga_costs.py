@@ -53,10 +53,10 @@ def add_runs(server, saga, count):
 @pytest.mark.parametrize(
     ("driver", "empty", "one_run", "three_runs"),
     [
-        ("psycopg", 3, 16, 25),
-        ("psycopg_async", 3, 16, 25),
-        ("psycopg2", 12, 28, 37),
-        ("asyncpg", 12, 28, 37),
+        ("psycopg", 2, 14, 22),
+        ("psycopg_async", 2, 14, 22),
+        ("psycopg2", 8, 20, 28),
+        ("asyncpg", 8, 20, 28),
     ],
 )
 def test_round_trips_of_a_delivery(
@@ -90,7 +90,7 @@ def test_round_trips_of_three_steps(server, bouncer, raftcoord_client, driver):
     saga = Saga("order")
     for name in "abc":
         saga.step(insert, name=name, db=shop).undo(lambda message, db: None)
-    with costing(bouncer, most=3 * (10 if driver == "psycopg" else 11)):
+    with costing(bouncer, most=3 * 5):
         assert saga.run(raftcoord_client, {}).decision == "commit"
     engine.dispose()
     assert server.do("select participant from effects order by id") == [("a",), ("b",), ("c",)]

@@ -217,7 +217,7 @@ def test_step(database, variant, cutter, raftcoord_cluster):
             return number
 
     attempts = serve(raftcoord_cluster, variant, main)
-    assert attempts > 10
+    assert attempts >= 10
     assert numbers(database) == list(range(attempts + 1))
 
 

@@ -1,6 +1,7 @@
 """A SQLAlchemy session's changes commit with the block, or never."""
 
 import asyncio
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -23,7 +24,7 @@ from raftcoord.client import Client, Message, Misused
 from raftcoord.contrib import sql
 from raftcoord.errors import TransactionDecided
 from tests.contrib.sql.databases import Database, execute, on
-from tests.contrib.sql.programs import MAIL, SERVERS, count_rows, effects, insert
+from tests.contrib.sql.programs import MAIL, SERVERS, apply, count_rows, effects, insert
 
 DO = Message("test", 1, "bank", ask="in_order", uid="1-a")
 BEFORE, AFTER = [(1, 100), (2, 100)], [(1, 70), (3, 30)]
@@ -261,3 +262,28 @@ def test_a_child_that_is_moved_between_two_transactions_is_no_orphan(
                 pass
             assert database.do("select ledger from entries") == [(ledgers[1].id,)]
             ledgers.reverse()
+
+
+@on("sqlite")
+@pytest.mark.usefixtures("tables")
+@pytest.mark.parametrize(("variant", "limit"), [("session", 8), ("", 6)])
+def test_a_step_spends_few_calls_on_each_session_that_waits_for_the_pool(
+    database: Database, engine: Engine, variant: str, limit: int
+) -> None:
+    def count_calls(uid: str) -> int:
+        events = []
+        before = sys.getprofile()
+        sys.setprofile(lambda frame, kind, argument: events.append(kind))
+        try:
+            apply(db, replace(DO, uid=uid))
+        finally:
+            sys.setprofile(before)
+        return events.count("call")
+
+    db = database.connect(variant)
+    apply(db)
+    alone = count_calls("alone")
+    waiting = [Session(engine) for _ in range(1000)]
+    for session in waiting:
+        session.begin()
+    assert round((count_calls("beside") - alone) / len(waiting)) <= limit

@@ -17,6 +17,8 @@ OWNERS = {
     "_dbapi_connection": Connection,
     "_commit_impl": Connection,
     "_rollback_impl": Connection,
+    "_savepoint_impl": Connection,
+    "_release_savepoint_impl": Connection,
     "_connections": SessionTransaction,
     "_take_snapshot": SessionTransaction,
     "_restore_snapshot": SessionTransaction,

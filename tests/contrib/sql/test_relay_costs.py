@@ -16,8 +16,9 @@ from raftcoord.contrib.sql import clean_up, cursor, delivery, recovery
 from raftcoord.contrib.sql.operations import records
 from tests.contrib.sql.backlogs import backlog
 from tests.contrib.sql.databases import DAY, age, execute, on
+from tests.contrib.sql.receivers import outbox
 
-__all__ = ["backlog"]
+__all__ = ["backlog", "outbox"]
 URLS = {"mail": "https://mail.example/"}
 OLD_ROWS = 300
 
@@ -111,6 +112,43 @@ def test_following_relay_reads_sooner_after_a_few_rows(backlog, monkeypatch, row
         while len(pauses) < len(milliseconds):
             next(results)
         assert [1000 * pause for pause in pauses] == pytest.approx(milliseconds, abs=1)
+
+
+@on("sqlite")
+@pytest.mark.parametrize(
+    ("delivery", "has_waiting_order", "reads"),
+    [(1, False, "read pause"), (0, False, "read read pause"), (1, True, "read read pause")],
+)
+def test_following_relay_pauses_after_a_delivery_that_had_enough_time(
+    backlog, monkeypatch, delivery, has_waiting_order, reads
+):
+    events = []
+    clock = SimpleNamespace(monotonic=lambda: 0.0, sleep=lambda _: events.append("pause"))
+    monkeypatch.setattr(following, "time", clock)
+    monkeypatch.setattr(following, "DELIVERY", delivery)
+    batches = iter([[Mock()]])
+    jobs = Mock(run=lambda _: [], clean_up=lambda: False, has_waiting_order=has_waiting_order)
+    jobs.deliver = lambda _: events.append("read") or next(batches, [])
+    monkeypatch.setattr(recovery, "Recovery", Mock(return_value=jobs))
+    database = Mock(is_replaced=lambda: False)
+    results = following.follow(
+        backlog.client, database, backlog.db, prefix="", every=1, reported=set()
+    )
+    while "pause" not in events:
+        next(results)
+    assert events[: events.index("pause") + 1] == reads.split()
+
+
+@on("postgres", "sqlite")
+@pytest.mark.parametrize("rows", [1, 2])
+def test_delivery_reports_rows_behind_an_unfinished_one(outbox, rows):
+    outbox.failing.add(0)
+    for number in range(rows):
+        outbox.send(outbox.db, number)
+    outbox.db.commit()
+    jobs = recovery.Recovery(outbox.client, outbox.db, "", limit=following.DELIVERY)
+    assert len(jobs.deliver(0)) == 1
+    assert jobs.has_waiting_order == (rows > 1)
 
 
 @pytest.mark.usefixtures("_accepting")

@@ -2,19 +2,22 @@
 
 import asyncio
 import copy
+import math
 from contextlib import asynccontextmanager, closing
 
 import pytest
 
 from raftcoord.client.transport.cluster import ClusterConnection
 from raftcoord.contrib import sql
+from raftcoord.contrib.sql import identity
 from raftcoord.errors import GuardFailed
 from tests.contrib.harness.helpers import absent_standby
+from tests.contrib.harness.parts import dying_after_the_decision
 from tests.contrib.harness.servers import Bouncer
 from tests.contrib.sql.cutting import Cutter
 from tests.contrib.sql.databases import is_async, on
 from tests.contrib.sql.pollers.rounds import inserts, poll
-from tests.contrib.sql.pools import serve
+from tests.contrib.sql.pools import Pool, serve
 from tests.contrib.sql.programs import Program, effects, run
 
 pytestmark = [on("postgres"), pytest.mark.usefixtures("tables")]
@@ -62,6 +65,51 @@ def test_round_trips_of_a_keyed_transfer(proxy, raftcoord_cluster, driver, trips
     serve(raftcoord_cluster, driver, main)
 
 
+def test_connection_of_asyncpgs_pool_is_checked_only_once(proxy, raftcoord_cluster):
+    async def main(client):
+        async with Pool(proxy.database, "asyncpg pool") as pool:
+            for key in "creates the tables", "counts":
+                async with pool.request() as program:
+                    before = proxy.writes
+                    async with transaction(client, program, key=key, request=1) as begun:
+                        await program.work(key)
+                        begun.result = key
+                    trips = proxy.writes - before
+        assert trips == 18
+
+    serve(raftcoord_cluster, "asyncpg", main)
+
+
+@pytest.mark.parametrize("driver", PREPARING)
+@pytest.mark.parametrize("keys", [("a", "b", "c"), ("a", None, "c")], ids=["keyed", "mixed"])
+def test_checked_connection_recreates_a_dropped_schema(database, raftcoord_cluster, driver, keys):
+    async def main(client):
+        async with opened(database, driver) as program:
+            for number, key in enumerate(keys):
+                async with transaction(client, program, key=key, request=key):
+                    await program.work(str(number))
+                if number == 0:
+                    database.do("drop schema raftcoord cascade")
+
+    serve(raftcoord_cluster, driver, main)
+    assert len(effects(database)) == 3
+
+
+def test_keys_get_their_table_in_a_schema_that_another_connection_has_recreated(
+    database, raftcoord_cluster
+):
+    async def main(client):
+        async with opened(database, "psycopg") as one, opened(database, "psycopg") as other:
+            for number, (program, key) in enumerate([(one, "a"), (other, None), (one, "b")]):
+                async with transaction(client, program, key=key, request=key):
+                    await program.work(str(number))
+                if number == 0:
+                    database.do("drop schema raftcoord cascade")
+
+    serve(raftcoord_cluster, "psycopg", main)
+    assert len(effects(database)) == 3
+
+
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_round_trips_of_a_round(proxy, driver):
     async def main(program):
@@ -89,6 +137,42 @@ def test_acknowledgements_are_sent_together(bank, monkeypatch):
     order = [event for event, target in events if target.endswith("/acks")]
     assert order == ["sent", "sent", "answered", "answered"]
     assert bank.state(begun.id) == "finished"
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_session_fetches_the_identity_once(database, raftcoord_cluster, monkeypatch, driver):
+    request, targets = ClusterConnection.request, []
+
+    async def record(connection, method, target, *arguments, **options):
+        targets.append(target)
+        return await request(connection, method, target, *arguments, **options)
+
+    async def main(client):
+        async with opened(database, driver) as program:
+            for _ in "fetches", "counts":
+                targets.clear()
+                async with transaction(client, program):
+                    pass
+        verbs = [target.rpartition("/")[2] for target in targets]
+        assert [verb for verb in verbs if verb != "keepalive"] == ["transactions", "votes", "acks"]
+
+    monkeypatch.setattr(identity, "MAX_AGE", math.inf)
+    monkeypatch.setattr(ClusterConnection, "request", record)
+    serve(raftcoord_cluster, driver, main)
+
+
+@pytest.mark.parametrize("cause", ["session", "age"])
+def test_part_gets_the_new_identity(bank, raftcoord_cluster, monkeypatch, cause):
+    """A new cluster lacks the ring and the sessions. An operator can delete only the ring."""
+    monkeypatch.setattr(identity, "MAX_AGE", math.inf if cause == "session" else 0)
+    with sql.transaction(bank.client, {"east": bank.east}):
+        pass
+    bank.client._core.request("DELETE", "/v1/rings/raftcoord%2Fidentity")
+    if cause == "session":
+        raftcoord_cluster.end_sessions()
+    with dying_after_the_decision(), sql.transaction(bank.client, {"east": bank.east}):
+        pass
+    assert bank.recover() == ["committed"]
 
 
 @pytest.mark.parametrize("driver", PREPARING)

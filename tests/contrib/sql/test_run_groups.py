@@ -226,7 +226,7 @@ def test_concurrent_relays_begin_each_run_once(backlog):
 def test_marking_a_group_waits_for_no_lock(backlog):
     backlog.add_runs(range(4))
     records = databases.blocking(backlog.db, begins=True).records()
-    claim = records.claim(0, records.start_delivery().time, 4)
+    claim = records.claim(0, records.start_delivery().moment.time, 4)
     locked, marked, *others = keys = [row.key for row in claim.rows]
     records.mark_begun(marked)
     other_relay = backlog.database.connect()

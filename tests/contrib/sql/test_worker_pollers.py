@@ -211,3 +211,17 @@ def test_a_database_that_a_saga_shares_has_one_relay_which_warns(start):
     worker.expect("has no outbox yet")
     relayed = "the database of a lambda (steps/order/)"
     assert worker.log().splitlines()[1] == f"raftcoord: the worker relays {relayed}"
+
+
+@on("sqlite")
+def test_label_of_a_relay_names_every_saga_of_its_database(start):
+    sagas = (
+        "refund = Saga('refund')\n"
+        "refund.step(lambda message: None, name='first')\n"
+        "for saga in order, refund:\n"
+        "    saga.on_commit(lambda message, db: None, name='ship', db=database)\n"
+    )
+    worker = start(SQLITE, PLAIN + sagas, "app:order", "app:refund")
+    worker.expect("has no outbox yet")
+    relayed = "the database of a lambda (steps/order/, steps/refund/)"
+    assert worker.log().splitlines()[1] == f"raftcoord: the worker relays {relayed}"

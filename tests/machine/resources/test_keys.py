@@ -17,6 +17,7 @@ from raftcoord.errors import (
 )
 from raftcoord.machine import execution
 from raftcoord.machine.keys import history, reads
+from raftcoord.machine.keys.keys import DELETED_PER_YIELD
 from raftcoord.machine.successor import LEAP
 from raftcoord.shared.incremental import finish
 from tests.machine.compatibility.replay import owner_of_bound
@@ -167,6 +168,14 @@ def test_a_large_deletion_is_rejected_whole_unless_it_has_a_limit(keys, monkeypa
     assert [(reply.counts, reply.more) for reply in replies] == [((4,), True), ((1,), False)]
 
 
+@pytest.mark.parametrize(("spare", "count"), [(0, 2), (-1, 1)])
+def test_a_deletion_may_reach_the_limit_of_bytes_exactly(keys, monkeypatch, spare, count):
+    keys.commit(*(c.PutKey(b"%d" % number, bytes(100)) for number in range(3)))
+    two = sum(map(len, keys.machine.key_store.rows(ALL, 2).values()))
+    monkeypatch.setattr(owner_of_bound("COMMIT_BYTES"), "COMMIT_BYTES", two + spare)
+    assert keys.commit(delete(b"", limit=100)).counts == (count,)
+
+
 def test_a_full_store_accepts_deletions_and_values_of_the_same_size():
     keys, names = Keys(keys=MIB), iter(range(10_000))
     keys.put(b"growing")
@@ -282,8 +291,19 @@ def test_a_deletion_does_not_search_in_the_first_step_of_its_entry(keys, monkeyp
     assert len(searches) == 1
 
 
+@pytest.mark.parametrize(("size", "steps"), [(0, 1), (DELETED_PER_YIELD, 50)])
+def test_a_step_of_a_deletion_takes_many_small_keys_or_one_large_key(keys, size, steps):
+    def count_pauses(prefix):
+        entry = entry_of(keys.machine, c.CommitKeys((delete(prefix),)))
+        return len(list(pauses(keys.machine, entry)))
+
+    keys.put(b"one")
+    keys.commit(*(c.PutKey(b"a/%d" % number, bytes(size)) for number in range(50)))
+    assert count_pauses(b"a/") - count_pauses(b"one") == steps - 1
+
+
 def test_a_paused_commit_is_invisible(keys):
-    keys.commit(*(c.PutKey(b"a/%d" % number, b"") for number in range(5)))
+    keys.commit(*(c.PutKey(b"a/%d" % number, bytes(DELETED_PER_YIELD)) for number in range(5)))
     before, whole = keys.values(), copy_of(keys.machine)
     entry = entry_of(keys.machine, c.CommitKeys((c.PutKey(b"a/x", b""), delete(b"a/"))))
     assert [keys.values() for _ in pauses(keys.machine, entry)].count(before) > 5

@@ -1,5 +1,6 @@
 """Lists of keys in pages, beside writes and across nodes."""
 
+import gc
 from random import Random
 from types import SimpleNamespace
 from typing import Any
@@ -11,6 +12,7 @@ from raftcoord.client.keys import store
 from raftcoord.machine.keys import change_index
 from raftcoord.server import context
 from raftcoord.server.routes.keys import reads
+from tests.server.connections.helpers import streaming
 from tests.server.harness import Harness, in_loop, served
 
 
@@ -79,24 +81,66 @@ async def test_a_list_beside_writes_shows_one_version_whichever_nodes_answer(
         assert cluster.asked == {leader, follower}
 
 
+@pytest.mark.parametrize("query", ["limit=3", "limit=6", "values=false", "delimiter=/&limit=2"])
 @in_loop
-async def test_small_keys_are_measured_together_and_give_the_same_pages(
-    monkeypatch: pytest.MonkeyPatch,
+async def test_a_small_page_is_not_measured_and_equals_a_measured_one(
+    monkeypatch: pytest.MonkeyPatch, query: str
 ) -> None:
     async with served() as server:
-        puts = [{"op": "put", "key": f"k{n}", "value": [{}] * n} for n in range(6)]
+        names = ["a", "b/1", "b/2", "c", "d", "e"]
+        puts = [{"op": "put", "key": name, "value": [{}]} for name in names]
         await server.post("/v1/keys:commit", {"operations": puts})
         with patch.object(context, "to_json", side_effect=context.to_json) as measure:
-            await server.get("/v1/keys")
-        assert measure.call_count == 1
-        small_rows = reads.SMALL_ROWS
-        for page_bytes in range(50, 900, 25):
-            monkeypatch.setattr(context, "PAGE_BYTES", page_bytes)
-            for target in ("/v1/keys?limit=3", "/v1/keys?limit=6", "/v1/keys?values=false"):
-                monkeypatch.setattr(reads, "SMALL_ROWS", small_rows)
-                together = (await server.get(target)).json()
-                monkeypatch.setattr(reads, "SMALL_ROWS", 0)
-                assert together == (await server.get(target)).json()
+            small = (await server.get(f"/v1/keys?{query}")).json()
+            assert not measure.called
+            monkeypatch.setattr(reads, "SMALL_ROWS", 0)
+            assert (await server.get(f"/v1/keys?{query}")).json() == small
+            assert measure.called
+
+
+@in_loop
+async def test_long_names_count_towards_the_bytes_of_a_page(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(reads, "SMALL_ROWS", 1_500)
+    monkeypatch.setattr(context, "PAGE_BYTES", 1_500)
+    async with served() as server:
+        for letter in "ab":
+            await server.put(f"/v1/keys/{letter * 1_000}", {"value": 1})
+        assert (await server.get("/v1/keys")).json()["next"] == "a" * 1_000
+
+
+@in_loop
+async def test_the_collector_does_not_examine_the_values_of_a_page() -> None:
+    examined: list[int] = []
+
+    def count_young(phase: str, details: dict[str, int]) -> None:
+        examined.append(len(gc.get_objects(0)))
+
+    async with served() as server:
+        puts = [{"op": "put", "key": f"k{n}", "value": [[]] * 500} for n in range(80)]
+        await server.post("/v1/keys:commit", {"operations": puts})
+        connection = await server.connect()
+        gc.collect(0)
+        gc.callbacks.append(count_young)
+        try:
+            reply = await connection.request("GET", "/v1/keys")
+        finally:
+            gc.callbacks.remove(count_young)
+            connection.close()
+    assert len(reply.json()["keys"]) == 80
+    assert sum(examined) < 10_000
+
+
+@pytest.mark.parametrize("accept", ["application/json", "application/msgpack"])
+@in_loop
+async def test_a_page_has_the_format_of_its_connection(accept: str) -> None:
+    async with served() as server, streaming(server) as client:
+        await server.put("/v1/keys/a", {"value": [1]})
+        reply = await server.get("/v1/keys", {"Accept": accept})
+        body = reply.json() if accept == "application/json" else reply.msgpack()
+        assert body["keys"][0]["value"] == [1]
+        assert (await client.ask("GET", "/v1/keys", {}, {"Accept": accept})).value == body
 
 
 @in_loop

@@ -9,9 +9,10 @@ import pytest
 
 from raftcoord.commands import KeyBounds
 from raftcoord.server.gateway.watches import shared_changes
-from raftcoord.server.handling import streaming
+from raftcoord.server.handling import encoded, streaming
 from raftcoord.server.routes.etcd import watch as etcd_watch
 from raftcoord.server.routes.keys import watch as native_watch
+from tests.server.connections import helpers as connections
 from tests.server.harness import TIMEOUT, Connection, in_loop, served, until
 from tests.server.routes.etcd_helpers import ALL, Etcd, encode, put
 from tests.server.routes.keys_helpers import next_event, watching
@@ -54,6 +55,23 @@ async def test_each_protocol_encodes_a_value_once(monkeypatch):
         for watcher in watchers:
             assert b64decode((await next_event(watcher)).data["changes"][0]["data"]) == VALUE
         assert list(map(len, encodings)) == [1, 1]
+
+
+@in_loop
+async def test_a_change_is_encoded_as_json_only_for_watchers_over_http(monkeypatch):
+    monkeypatch.setattr(shared_changes, "MAX_AGE", TIMEOUT)
+    as_json = counted(monkeypatch, encoded, "to_json")
+    async with served() as server, connections.streaming(server) as client:
+        since = server.context.machine.key_store.version
+        await Etcd(server).put(b"k", VALUE)
+        replies = []
+        client.send(replies.append, "GET", f"/v1/keys:watch?since={since}")
+        await until(lambda: len(replies) >= 2)
+        assert replies[1].value["data"]["changes"][0]["data"] == VALUE
+        assert not as_json
+        watcher = await watching(server, f"since={since}")
+        await watcher.next()
+        assert b64decode((await next_event(watcher)).data["changes"][0]["data"]) == VALUE
 
 
 @in_loop

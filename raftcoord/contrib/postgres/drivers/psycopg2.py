@@ -8,7 +8,7 @@ from typing import Any, Literal, LiteralString
 from raftcoord.contrib.postgres.drivers.recovering import Recovering
 from raftcoord.contrib.postgres.sessions import Postgres
 from raftcoord.contrib.sql.blocking import awaitable
-from raftcoord.contrib.sql.operations.driver import Barrier, Rows
+from raftcoord.contrib.sql.operations.driver import Rows
 from raftcoord.contrib.sql.operations.orm import Orm
 from raftcoord.contrib.sql.operations.records import Records
 
@@ -77,18 +77,15 @@ class Psycopg2(Postgres):
             raise
         self._run("release savepoint raftcoord")
 
-    async def record_step(self, barrier: Barrier, state: str, result: str) -> None:
-        await super().record_step(barrier, state, result)
-        self._watch_commit()
-
-    async def make_durable(self) -> None:
-        await super().make_durable()
-        self._watch_commit()
-
-    def _watch_commit(self) -> None:
+    async def _run_last(self, query: LiteralString, *values: object) -> None:
         # psycopg2 shows only the text of a notice, which may be in any language. Once the deferred
         # triggers have run, a warning of the commit can only be about the standby.
-        self._run("set constraints all immediate; set local client_min_messages = warning")
+        watch = "set constraints all immediate; set local client_min_messages = warning"
+        if values:  # psycopg2 puts them into the text, which a violated constraint would log
+            self._run(query, *values)
+            self._run(watch)
+        else:
+            self._run(f"{query}; {watch}")
         self.connection.notices = self._warnings
 
     def after_commit(self) -> None:
@@ -119,7 +116,7 @@ class _Recovering(Recovering, Psycopg2):
 
     @contextmanager
     def replicated(self) -> Iterator[None]:
-        # As in `record_step`: recovery's own statements cause no other notice.
+        # As in `_run_last`: recovery's own statements cause no other notice.
         self._warnings.clear()
         self.connection.notices = self._warnings
         with super().replicated():

@@ -55,6 +55,10 @@ class Orm:
         """Record that the database has rolled back. Return whether the ORM now rejects writes."""
         return False
 
+    def may_have_run_hooks(self) -> bool:
+        """Return whether the library's transaction may have begun with the ORM's begin hooks."""
+        return False
+
     # SQLAlchemy's adapter for asyncpg keeps its own record of the database's transaction.
 
     async def send_begin(self) -> None:

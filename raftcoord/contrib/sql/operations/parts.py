@@ -163,7 +163,7 @@ class Parts(ABC):
     async def check(self) -> None:
         """Create missing tables. Raise Misused, with advice, if the database cannot take part."""
 
-    async def check_keys(self) -> None:
+    async def check_keys(self, location: Location) -> None:
         """Create the table for keys, unless `check` does."""
         return
 

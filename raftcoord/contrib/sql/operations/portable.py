@@ -20,6 +20,7 @@ from typing import ClassVar, Final
 from raftcoord.client import Misused
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.operations.driver import (
+    BLOCK,
     FENCE_ALONE,
     MESSAGE_ALONE,
     RUN_ALONE,
@@ -37,7 +38,6 @@ from raftcoord.contrib.sql.operations.driver import (
 from raftcoord.contrib.sql.operations.records import ahead
 from raftcoord.errors import Malformed
 
-BLOCK: Final = "savepoint raftcoord_block"
 _ABORTED: Final = "savepoint raftcoord_aborted"
 """Replaces `BLOCK` after a fence has failed. The block can then refuse, but not succeed."""
 MAX_KEY_BYTES: Final = 512

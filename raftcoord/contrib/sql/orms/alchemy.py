@@ -69,7 +69,7 @@ class Alchemy(Orm):
                 await self._call(self._roll_back)
 
     def _roll_back(self) -> None:
-        for session in alchemy_private.all_sessions():
+        for session in alchemy_private.connected_sessions():
             if self.wrapper in alchemy_private.acquired_by(session):
                 session.rollback()
         self.wrapper.rollback()
@@ -126,6 +126,9 @@ class Alchemy(Orm):
 
     async def send_end(self, verb: Literal["commit", "rollback"]) -> None:
         await self._call(getattr(self.wrapper.connection, verb))
+
+    def may_have_run_hooks(self) -> bool:
+        return begin_hooks.is_watched(self.wrapper)
 
     async def run_due_hooks(self) -> None:
         await self._call(partial(begin_hooks.run_if_due, self.wrapper))

@@ -9,16 +9,19 @@ an error.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from importlib import import_module
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from raftcoord.client import Misused
 
 TESTED: Final = "SQLAlchemy>=2.0.38,<2.2"
 _ENDINGS: Final = {"commit": "_commit_impl", "rollback": "_rollback_impl"}
 """The methods of `Connection` that end the driver's transaction."""
+_SAVEPOINTS: Final = {"set": "_savepoint_impl", "release": "_release_savepoint_impl"}
+"""The methods of `Connection` that send the statements of a savepoint."""
 
 
 def _private(owner: object, name: str) -> Any:
@@ -35,21 +38,33 @@ def _private(owner: object, name: str) -> Any:
 
 def check(connection: Any) -> None:
     """Raise Misused if a `Connection` or its savepoint lacks a name."""
-    for name in ("_dbapi_connection", *_ENDINGS.values()):
+    for name in ("_dbapi_connection", *_ENDINGS.values(), *_SAVEPOINTS.values()):
         _private(connection, name)
     if (savepoint := connection.get_nested_transaction()) is not None:
         name_of(savepoint)
         enclosing(savepoint)
 
 
-def all_sessions() -> list[Any]:
-    """Return the sessions of all threads. A connection has no reference to its own."""
+def connected_sessions() -> list[Any]:
+    """Return the sessions of all threads that have acquired a `Connection`, or are bound to one.
+
+    A connection has no reference to its sessions, so each block searches several times. A server
+    may have thousands that only wait for the pool, and this loop keeps the work for those small.
+    """
     if "sqlalchemy.orm.session" not in sys.modules:
         return []
     # Not the entry of sys.modules, which another thread may still be importing.
     references = _private(import_module("sqlalchemy.orm.session"), "_sessions")
-    sessions = [reference() for reference in references.valuerefs()]
-    return [each for each in sessions if each is not None]
+    connection_class = sys.modules["sqlalchemy.engine"].Connection
+    found = []
+    for reference in references.valuerefs():
+        if (session := reference()) is None:
+            continue
+        transaction = session.get_transaction()
+        has_acquired = transaction is not None and _private(transaction, "_connections")
+        if has_acquired or isinstance(session.bind, connection_class):
+            found.append(session)
+    return found
 
 
 def acquired_by(session: Any) -> set[Any]:
@@ -83,6 +98,30 @@ def name_of(savepoint: Any) -> str:
 def enclosing(savepoint: Any) -> Any:
     """Return the savepoint around a connection's savepoint, or None."""
     return _private(savepoint, "_previous_nested")
+
+
+@contextmanager
+def omitting(connection: Any, verb: Literal["set", "release"], name: str) -> Iterator[None]:
+    """Keep a `Connection` from sending one statement for a savepoint, which the library sends.
+
+    Args:
+        name: that savepoint's name in SQL.
+    """
+    method = _SAVEPOINTS[verb]
+
+    def replacement(*_: object) -> str:
+        delattr(connection, method)  # a listener may begin a savepoint of its own
+        if verb == "set":  # with the arguments that the replaced methods pass
+            connection.dispatch.savepoint(connection, None)
+        else:
+            connection.dispatch.release_savepoint(connection, name, None)
+        return name
+
+    setattr(connection, method, replacement)
+    try:
+        yield
+    finally:
+        vars(connection).pop(method, None)
 
 
 def expire_alone(state: Any, session: Any) -> None:

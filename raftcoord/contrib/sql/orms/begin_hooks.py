@@ -15,11 +15,12 @@ They run when the library begins a transaction, or else before SQLAlchemy's next
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from importlib import import_module
 from typing import Any
 from weakref import WeakSet
 
-from raftcoord.contrib.sql.orms.alchemy_private import acquired_by, all_sessions
+from raftcoord.contrib.sql.orms.alchemy_private import acquired_by, connected_sessions
 
 _due: WeakSet[Any] = WeakSet()
 """SQLAlchemy's transactions whose hooks are due."""
@@ -43,20 +44,36 @@ def connect(session: Any) -> None:
     is_fresh = session.get_bind() is not wrapper and not wrapper.engine.pool.dispatch.checkout
     if wrapper.dispatch.begin and is_fresh:
         wrapper.connection.rollback()
-    mark_due(wrapper)
+    mark_due(wrapper, [session])
 
 
-def mark_due(wrapper: Any) -> None:
-    """Record that the next database transaction of a SQLAlchemy `Connection` needs the hooks."""
+def mark_due(wrapper: Any, sessions: Iterable[Any]) -> None:
+    """Record that the next database transaction of a SQLAlchemy `Connection` needs the hooks.
+
+    Args:
+        sessions: include all that use the connection.
+    """
     if wrapper.in_transaction():
         _due.add(wrapper.get_transaction())
-        event = import_module("sqlalchemy.event")
-        if not event.contains(wrapper, "before_cursor_execute", run_if_due):
-            event.listen(wrapper, "before_cursor_execute", run_if_due)
+        # Most programs have no hook, and a listener would add a tenth to the bytecodes of a step.
+        if wrapper.dispatch.begin or any(each.dispatch.after_begin for each in sessions):
+            watch_statements(wrapper)
+
+
+def watch_statements(wrapper: Any) -> None:
+    """Call `run_if_due` before each statement of a SQLAlchemy `Connection`."""
+    if not is_watched(wrapper):
+        import_module("sqlalchemy.event").listen(wrapper, "before_cursor_execute", run_if_due)
+
+
+def is_watched(wrapper: Any) -> bool:
+    """Return whether `watch_statements` was called, as it is for each connection with due hooks."""
+    event = import_module("sqlalchemy.event")
+    return bool(event.contains(wrapper, "before_cursor_execute", run_if_due))
 
 
 def is_due(wrapper: Any) -> bool:
-    """Return whether SQLAlchemy has sent no statement since `mark_due`."""
+    """Return whether `watch_statements` has seen no statement since `mark_due`."""
     return wrapper.get_transaction() in _due
 
 
@@ -75,6 +92,6 @@ def run_if_due(wrapper: Any, *_: object) -> None:
         return
     _due.remove(wrapper.get_transaction())
     wrapper.dispatch.begin(wrapper)
-    for session in all_sessions():
+    for session in connected_sessions():
         if wrapper in acquired_by(session):
             session.dispatch.after_begin(session, session.get_transaction(), wrapper)

@@ -52,6 +52,7 @@ def protect(wrapper: Any, *, has_committed: bool) -> None:
             )
             raise OutcomeUnknown(text, reason="no-answer", idempotency_key=None) from error
 
+    begin_hooks.watch_statements(wrapper)
     alchemy_private.intercept_ending(wrapper, end)
 
 

@@ -10,6 +10,8 @@ the session records the block's objects, and stays open until the outcome is kno
 Within the block, the savepoint's own rollback reverts them. Afterwards, the database has released
 the savepoint, so only the objects are reverted. So are those of a session that is bound to a
 connection, which has no savepoint: the block may commit such a session.
+
+A step has set a savepoint already, which in PostgreSQL its session takes for its own.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Callable, Collection
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from importlib import import_module
 from typing import Any, Final, Self
@@ -26,7 +28,7 @@ from weakref import WeakSet
 from raftcoord.client import Misused
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.cancellation import uninterrupted
-from raftcoord.contrib.sql.operations.driver import Driver
+from raftcoord.contrib.sql.operations.driver import BLOCK_NAME, Driver
 from raftcoord.contrib.sql.orms import alchemy, alchemy_private, begin_hooks
 from raftcoord.contrib.sql.orms.other_databases import OtherDatabases
 
@@ -67,7 +69,7 @@ class Sessions:
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         for wrapper in self._wrappers:
-            begin_hooks.mark_due(wrapper)
+            begin_hooks.mark_due(wrapper, self._sessions)
         if error is not None or self._savepoints:
             await self._call(partial(self._end, error))
 
@@ -96,12 +98,18 @@ class Sessions:
             await self._call(partial(begin_hooks.run_before_transaction, wrapper))
 
     @scope
-    async def block(self, *, is_two_phase: bool = False) -> AsyncIterator[None]:
-        """Flush the sessions at the end of the block, or discard their changes if it raises."""
+    async def block(
+        self, *, is_two_phase: bool = False, has_savepoint: bool = False
+    ) -> AsyncIterator[None]:
+        """Flush the sessions at the end of the block, or discard their changes if it raises.
+
+        Args:
+            has_savepoint: the caller has just set the savepoint `BLOCK`, and will release it.
+        """
         try:
             if is_two_phase:
                 await self._call(self._expire_stale)
-            await self._call(self._begin)
+            await self._call(partial(self._begin, has_savepoint=has_savepoint))
             yield
             await self._call(self._flush)
         except BaseException as error:
@@ -114,13 +122,13 @@ class Sessions:
                 self._others.pop().close()
 
     async def _call(self, method: Callable[[], None]) -> None:
-        if self._wrappers or self._sessions or self._find():
-            await alchemy.call(method, is_async=self._is_async)
+        if self._is_async and (self._wrappers or self._sessions or self._find()):
+            await alchemy.call(method, is_async=True)
         else:  # SQLAlchemy may not be installed
             method()
 
     def _find(self) -> set[Any]:
-        return {each for each in alchemy_private.all_sessions() if _uses(each, self._drivers)}
+        return {each for each in alchemy_private.connected_sessions() if _uses(each, self._drivers)}
 
     def _expire_stale(self) -> None:
         """Expire the objects of an earlier block, as its commit would, or an update could be lost.
@@ -139,7 +147,7 @@ class Sessions:
             if session.in_transaction():
                 _had_block.add(session.get_transaction())
 
-    def _begin(self) -> None:
+    def _begin(self, *, has_savepoint: bool) -> None:
         sessions = self._find()
         self._sessions |= sessions
         self._hooks_before = {}
@@ -155,9 +163,17 @@ class Sessions:
                 self._savepoints.append(savepoint)
                 self._others.append(OtherDatabases(savepoint, self._takes_part))
                 self._with_savepoint.add(session)
+                if has_savepoint:
+                    self._share_savepoint(session)
                 _flush_session(session)
             elif session.in_transaction():  # an earlier block has committed its flushes
                 alchemy_private.forget_flushes(session.get_transaction())
+
+    def _share_savepoint(self, session: Any) -> None:
+        """Make `BLOCK` the savepoint of a session, which saves two round trips."""
+        for connection in filter(self._takes_part, alchemy_private.acquired_by(session)):
+            with alchemy_private.omitting(connection, "set", BLOCK_NAME):
+                session.connection(bind_arguments={"bind": connection})
 
     def _takes_part(self, bind: Any) -> bool:
         return _is_on(bind, self._drivers)
@@ -183,8 +199,10 @@ class Sessions:
             for on_connection in alchemy_private.on_connections(savepoint):
                 # A lost connection no longer counts as taking part. Its release raises the error.
                 connection = on_connection.connection
-                if connection.invalidated or self._takes_part(connection):
+                if connection.invalidated:
                     on_connection.commit()
+                elif self._takes_part(connection):
+                    _release(on_connection)
 
     def _roll_back(self) -> None:
         with ExitStack() as steps:  # a cancellation must not leave a later savepoint open
@@ -201,8 +219,9 @@ class Sessions:
     def _discard(self, *, is_rolled_back: bool) -> None:
         """Drop the sessions' changes and the commit listeners of the block."""
         self._is_discarded = True
+        self._sessions |= self._find()
         with ExitStack() as steps:  # a failing listener must not leave any object as it is
-            for session in self._sessions | self._find():
+            for session in self._sessions:
                 transaction = session.get_transaction() if is_rolled_back else None
                 if transaction is not None:
                     steps.callback(session.dispatch.after_soft_rollback, session, transaction)
@@ -278,6 +297,14 @@ def _begin_before_flush(session: Any) -> Any:
         del session.flush
         if own is not None:
             session.flush = own
+
+
+def _release(on_connection: Any) -> None:
+    """Release a connection's savepoint, but in the database not `BLOCK`."""
+    is_shared = alchemy_private.name_of(on_connection) == BLOCK_NAME
+    omitting = alchemy_private.omitting(on_connection.connection, "release", BLOCK_NAME)
+    with omitting if is_shared else nullcontext():
+        on_connection.commit()
 
 
 def _keep(savepoint: Any) -> None:

@@ -24,7 +24,7 @@ from raftcoord.client.options import Duration, TransactionFields
 from raftcoord.client.work.adapters import resolve
 from raftcoord.contrib.sql.blocking import scope
 from raftcoord.contrib.sql.cancellation import uninterrupted
-from raftcoord.contrib.sql.identity import cluster_in, fetch_prefix, gid_of
+from raftcoord.contrib.sql.identity import cluster_in, gid_of, prefix_in_session
 from raftcoord.contrib.sql.operations.driver import Driver
 from raftcoord.contrib.sql.operations.parts import Branch, Location, meta_of
 from raftcoord.contrib.sql.two_phase import stages
@@ -103,9 +103,9 @@ class _Course:
         for name, parts in self._parts.items():
             async with self._databases[name].closing_if_cancelled():
                 await parts.check()
-                if options.key is not None:
-                    await parts.check_keys()
                 locations.append(await parts.locate())
+                if options.key is not None:
+                    await parts.check_keys(locations[-1])
         fields["meta"] = meta_of(locations)
         failed_guard = None
         try:
@@ -118,7 +118,7 @@ class _Course:
             await self._begin_in_cluster(options._replace(guards=()), fields)
         deadline = time.monotonic() + arguments.seconds("timeout", options.timeout)
         self.done.id = self._begun.id
-        prefix = await fetch_prefix(self._client)  # of the cluster that has begun it
+        prefix = await prefix_in_session(self._client, self._begun._active._lease)
         for name, parts in self._parts.items():
             gid = gid_of(prefix, self.done.id, name)
             self.branches[name] = parts.branch(gid, expires_in=0.0, wait=TIMEOUT)

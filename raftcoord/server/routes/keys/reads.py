@@ -1,8 +1,11 @@
 """Reads of one key, and lists by prefix."""
 
 from collections.abc import Sequence
+from itertools import chain
 from operator import itemgetter
-from typing import Annotated
+from typing import Annotated, Any
+
+from msgspec import Raw
 
 from raftcoord.commands import KeyBounds, Span
 from raftcoord.commands.refusals import refuse
@@ -10,6 +13,7 @@ from raftcoord.errors import PreconditionFailed, UnknownKey, UnknownVersion
 from raftcoord.machine import Machine
 from raftcoord.machine.keys.reads import read_span
 from raftcoord.machine.keys.records import Packed, unpack
+from raftcoord.server.collector import paused
 from raftcoord.server.context import (
     AppContext,
     ListQuery,
@@ -19,18 +23,27 @@ from raftcoord.server.context import (
     read_paced,
 )
 from raftcoord.server.handling import conditions, queries
+from raftcoord.server.handling.encoded import to_json, to_msgpack
+from raftcoord.server.handling.media import wants_msgpack
 from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.handling.response import Response
 from raftcoord.server.routes import declare
 from raftcoord.server.routes.keys.folders import Folder, Row
-from raftcoord.server.routes.keys.values import as_text, parse_key, parse_prefix, preview, view
+from raftcoord.server.routes.keys.values import (
+    as_text,
+    is_on_stream,
+    parse_key,
+    parse_prefix,
+    preview,
+    view,
+)
 from raftcoord.server.schemas import keys as schemas
 from raftcoord.shared.incremental import Incremental
 
 ONE_KEY = "/v1/keys/{key}"
 MAX_PREVIEW = 1_024
 SMALL_ROWS = KeyBounds.VALUE_BYTES
-"""Stored bytes of the rows that a page converts at once. A single row may take as long."""
+"""Stored bytes of the rows that make a page without being measured. One row may take as long."""
 
 
 class _GetOptions(queries.Query):
@@ -148,19 +161,35 @@ async def list_keys(context: AppContext, request: Request, params: _List) -> Res
         first = _first_rows(context.machine, span, position, size + 1)
         rows, omits_names = await context.pacer.run(first)
         has_more = len(rows) > size
+
+    def build_body() -> schemas.Keys:
+        if _stored_bytes(rows) <= SMALL_ROWS:
+            entries: list[Any] = list(map(show, rows[:size]))
+            cursor = None
+        else:
+            entries, cursor = page(rows, size, itemgetter(0), show, unshown_bytes)
+        # `page` sets the cursor if it has left rows out. Rows that it never got need one too.
+        if cursor is None and has_more:
+            cursor = rows[len(entries) - 1][0]
+        body: schemas.Keys = {"keys": entries, "version": version, "next": cursor}
+        if omits_names:
+            body["omits_names"] = True
+        if params.delimiter:
+            body["keys"] = [entry for entry in entries if not isinstance(entry, str)]
+            body["folders"] = [entry for entry in entries if isinstance(entry, str)]
+        return body
+
     await request.next_turn()
-    are_small = sum(map(len, filter(None, map(itemgetter(1), rows)))) <= SMALL_ROWS
-    entries, cursor = page(rows, size, itemgetter(0), show, unshown_bytes, are_small=are_small)
-    # `page` sets the cursor if it has left rows out. Rows that were never read need one too.
-    if cursor is None and has_more:
-        cursor = rows[-1][0]
-    body: schemas.Keys = {"keys": entries, "version": version, "next": cursor}
-    if omits_names:
-        body["omits_names"] = True
-    if params.delimiter:
-        body["keys"] = [entry for entry in entries if not isinstance(entry, str)]
-        body["folders"] = [entry for entry in entries if isinstance(entry, str)]
-    return Response(body, result.revision, headers=result.headers)
+    encode = to_msgpack if is_on_stream(request) or wants_msgpack(request.headers) else to_json
+    # Once encoded, the decoded values are freed before the collector would have to examine them.
+    with paused():
+        encoded = Raw(encode(build_body()))
+    return Response(encoded, result.revision, headers=result.headers)
+
+
+def _stored_bytes(rows: Sequence[Row]) -> int:
+    """Return about the bytes that the names and entries of some rows take in the store."""
+    return sum(map(len, filter(None, chain.from_iterable(rows))))
 
 
 def _first_rows(

@@ -14,7 +14,7 @@ from raftcoord.machine.keys.records import Entry
 from raftcoord.server.collector import paused
 from raftcoord.server.context import AppContext, seconds_left
 from raftcoord.server.handling.encoded import to_json, to_msgpack
-from raftcoord.server.handling.request import PACED_BODY
+from raftcoord.server.handling.request import PACED_BODY, Request
 from raftcoord.server.schemas import keys as schemas
 from raftcoord.validation.fields import is_far_too_large
 
@@ -199,6 +199,11 @@ def _check_size(field: str, stored: bytes, allowed: str) -> None:
 
 def _bad_value(problem: str) -> Malformed:
     return Malformed(f"value {problem}", field="value", allowed=VALUE_ALLOWED)
+
+
+def is_on_stream(request: Request) -> bool:
+    """Return whether a request came over a WebSocket, whose frames are always MessagePack."""
+    return request.drain is not None
 
 
 def as_text(key: bytes) -> str | None:

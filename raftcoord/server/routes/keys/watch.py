@@ -8,9 +8,12 @@
 | `resync` | `{version}` | changes were lost; list the keys at this version, and go on |
 """
 
+from collections.abc import Callable
 from itertools import groupby
 from operator import attrgetter
 from typing import Annotated, Any
+
+from msgspec import Raw
 
 from raftcoord.commands import Span
 from raftcoord.commands.refusals import refuse
@@ -20,13 +23,19 @@ from raftcoord.machine.keys.records import KeyChange, unpack_optional
 from raftcoord.server.context import AppContext
 from raftcoord.server.gateway.watches.keys import KeyWatch
 from raftcoord.server.handling import queries
-from raftcoord.server.handling.encoded import Encoded
+from raftcoord.server.handling.encoded import Encoded, to_msgpack
 from raftcoord.server.handling.request import Request
 from raftcoord.server.handling.response import NO_STORE, Response
 from raftcoord.server.handling.route import Untyped
 from raftcoord.server.handling.streaming import EVENTS, Message
 from raftcoord.server.routes import declare
-from raftcoord.server.routes.keys.values import YieldMeter, as_text, parse_prefix, view
+from raftcoord.server.routes.keys.values import (
+    YieldMeter,
+    as_text,
+    is_on_stream,
+    parse_prefix,
+    view,
+)
 from raftcoord.shared.incremental import Incremental
 from raftcoord.validation import fields
 
@@ -62,7 +71,8 @@ async def watch_keys(context: AppContext, request: Request, params: _Watch) -> R
             is_lost = True
     start = context.machine.key_store.version if since is None or is_lost else since
     watch = context.gateway.watches.of_keys.open(span, start, request.caller.identity)
-    messages = _Messages(context, watch, origin, "resync" if is_lost else "start")
+    encode = _for_stream if is_on_stream(request) else Encoded
+    messages = _Messages(context, watch, origin, "resync" if is_lost else "start", encode)
     return Response(None, revision, headers=NO_STORE, messages=messages)
 
 
@@ -75,15 +85,28 @@ async def _check_start(context: AppContext, span: Span, since: int) -> None:
         await context.pacer.run(check_resumable(context.machine, span, since))
 
 
+def _for_stream(value: Any) -> Raw:
+    return Raw(to_msgpack(value))
+
+
 class _Messages:
     """The messages of a watch.
 
     Args:
         origin: the part of each id before the version.
         first: kind of the first message.
+        encode: returns a value in a form that the watch's connection only has to copy.
     """
 
-    def __init__(self, context: AppContext, watch: KeyWatch, origin: str, first: str) -> None:
+    def __init__(
+        self,
+        context: AppContext,
+        watch: KeyWatch,
+        origin: str,
+        first: str,
+        encode: Callable[[Any], object],
+    ) -> None:
+        self._encode = encode
         self._context = context
         self._watch = watch
         self._origin = origin
@@ -101,7 +124,7 @@ class _Messages:
         if not found:
             return [self._mark("current")]
         run = self._context.pacer.run
-        return await self._watch.batch.encoded("native", lambda: run(self._of_changes(found)))
+        return await self._watch.batch.encoded(self._encode, lambda: run(self._of_changes(found)))
 
     def _of_changes(self, found: list[KeyChange]) -> Incremental[list[Message]]:
         """Return one message per version. A version can have 4,096 changes, or 16 MiB."""
@@ -113,11 +136,11 @@ class _Messages:
                     is_large = True
                     yield
                 if (shown := self._show(change)) is not None:
-                    changes.append(Encoded(shown))
+                    changes.append(self._encode(shown))
             value: Any = {"version": version, "changes": changes} if changes else None
             if is_large and changes:
                 yield
-                value = Encoded(value)  # which is sent without further copies
+                value = self._encode(value)  # which is sent without further copies
                 yield
             messages.append(Message("", f"{self._origin}:{version}", value))
         return messages
