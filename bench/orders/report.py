@@ -13,7 +13,7 @@ from bench.workers.measure import DBOS
 
 
 def loads(*, at_once: int, batches: int, one_by_one: int) -> list[Load]:
-    """Return the cases. The README shows the first."""
+    """Return the cases. The README shows the first and the last."""
     return [
         Load(f"three steps, {at_once} at once", ORDER, at_once=at_once, batches=batches),
         Load("three steps, one at a time", ORDER, at_once=1, batches=one_by_one),
@@ -39,7 +39,7 @@ def part(samples: Samples) -> Part:
         rows.append([ours.case, marked(ours), marked(theirs), found.ratio, found.range, *costs])
     heads = ["runs/s", OURS, DBOS, "ratio", "range", f"{OURS} CPU ms", f"{DBOS} CPU ms"]
     table = PartTable("sagas whose steps write to PostgreSQL, beside DBOS", heads, rows, words=1)
-    return Part([table], checks={}, headline=pairs[0])
+    return Part([table], checks={}, headlines={"sagas": pairs[0], "checkouts": pairs[-1]})
 
 
 def run(scope: Scope, data: Path, say: Callable[[str], None]) -> Part:

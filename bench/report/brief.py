@@ -46,6 +46,7 @@ ENGLISH = Wording(
         "redis": "the same, beside Redis",
         "tasks": "lock+unlock from 64 asyncio tasks",
         "sagas": "runs of a saga with three `db=` steps, one worker",
+        "checkouts": "the same, with a wait for a webhook",
         "gets": "key get over HTTP, 64 connections",
     },
     failures={
@@ -54,8 +55,8 @@ ENGLISH = Wording(
     },
     unclear=UNCLEAR,
     conditions="These are medians of {rounds} rounds, with all nodes and the load on {cores} cores "
-    "({cpu}). {etcd} is used through gRPC. Redis and DBOS's PostgreSQL run as single nodes, so "
-    "they replicate nothing.",
+    "({cpu}). The rates use {etcd} through gRPC. Redis and DBOS's PostgreSQL run as single nodes, "
+    "so they replicate nothing.",
 )
 CHINESE = Wording(
     heads=["每秒次数", OURS, "其他系统", "比值"],
@@ -64,6 +65,7 @@ CHINESE = Wording(
         "redis": "同上，与 Redis 比较",
         "tasks": "加锁并解锁，64 个 asyncio 任务",
         "sagas": "执行有三个 `db=` 步骤的 Saga，一个工作进程",
+        "checkouts": "同上，并等待一个 webhook",
         "gets": "通过 HTTP 读取键，64 个连接",
     },
     failures={
@@ -72,17 +74,17 @@ CHINESE = Wording(
     },
     unclear="无明显差异",
     conditions="以上是 {rounds} 轮测量的中位数，所有节点和负载共用 {cores} 个核心（{cpu}）。"
-    "{etcd} 通过 gRPC 访问。Redis 和 DBOS 的 PostgreSQL 都是单节点，不做复制。",
+    "测量速率时，{etcd} 通过 gRPC 访问。Redis 和 DBOS 的 PostgreSQL 都是单节点，不做复制。",
 )
 SECTIONS = {"brief": ENGLISH, "brief_zh": CHINESE}
 """Name of a section of a page → its texts."""
 
 
 def _rates(results: Results) -> dict[str, tuple[Figure, Figure] | None]:
-    """Return both figures of each headline rate, by label; None if the run lacks one."""
+    """Return both figures of each headline rate, by label, if the run has them."""
     orders = results.parts.get("orders")
     rates = {row.label: both(results, row, other) for row, other in RATES.items()}
-    return {**rates, "sagas": orders.headline if orders else None}
+    return {**rates, **(orders.headlines if orders else {})}
 
 
 def grid(results: Results, wording: Wording) -> Grid:
@@ -90,7 +92,7 @@ def grid(results: Results, wording: Wording) -> Grid:
     rows, rates = [], _rates(results)
     for label, text in wording.rates.items():
         cells = [MISSING, "", ""]
-        if figures := rates[label]:
+        if figures := rates.get(label):
             ours, theirs = figures
             found = compare(ours, theirs)
             remark = f" ({wording.unclear})" if found.verdict == UNCLEAR else ""

@@ -124,12 +124,12 @@ class Part(Struct, frozen=True):
 
     Attributes:
         checks: each check for a regression or a wrong result → whether it has passed.
-        headline: raftcoord's figure for the README, and that of the other system.
+        headlines: label of a row in the README → raftcoord's figure and the other system's.
     """
 
     tables: list[PartTable]
     checks: dict[str, bool]
-    headline: tuple[Figure, Figure] | None = None
+    headlines: dict[str, tuple[Figure, Figure]] = field(default_factory=dict)
 
 
 class Results(Struct, kw_only=True):

@@ -93,6 +93,7 @@ def test_pages_show_the_cases_of_python_programs(
         assert f"| {wording.rates['thread']} | 600 | etcd: 300 | 2.0" in text
         assert f"| {wording.rates['tasks']} | 600 | etcd: 300 | 2.0" in text
         assert f"| {wording.rates['sagas']} | 600 | DBOS: 200 | 3.0" in text
+        assert f"| {wording.rates['checkouts']} | 600 | DBOS: 200 | 3.0" in text
 
 
 @pytest.mark.parametrize(

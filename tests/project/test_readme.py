@@ -108,7 +108,8 @@ def test_readme_quotes_the_measured_rates_and_one_that_we_lose() -> None:
         return re.findall(rf"\| {label} \| ([\d,.]+)~? \| ([\d,.]+)~? \|", page)
 
     # The first label is in two tables: beside etcd, and beside Redis.
-    labels = "1 thread, new names", "64 tasks, new names", "three steps, 150 at once", "get, native"
+    locks = "1 thread, new names", "64 tasks, new names"
+    labels = *locks, "three steps, 150 at once", "checkout, 150 at once", "get, native"
     measured = [row for label in labels for row in rows(label)]
     assert speeds("README.md") == measured
     rates = [[float(cell.replace(",", "")) for cell in row] for row in measured]
