@@ -203,7 +203,8 @@ def test_a_copy_visits_plain_scalars_without_a_call_and_shares_no_container() ->
     value = {"scalars": ["a", 1, 0.5, True, None], "nested": {"name": "b"}}
     with cProfile.Profile(builtins=False) as profile:
         copy = json_values.copy_json(value, pytest.fail)
-    own = [one for one in profile.getstats() if one.code.co_filename == json_values.__file__]
+    functions = [one for one in profile.getstats() if not isinstance(one.code, str)]  # not built in
+    own = [one for one in functions if one.code.co_filename == json_values.__file__]
     assert copy == value
     assert copy["scalars"] is not value["scalars"]
     assert copy["nested"] is not value["nested"]

@@ -4,7 +4,6 @@ from bisect import bisect_right
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from decimal import Decimal, InvalidOperation
-from os.path import commonprefix
 from typing import Any, Final
 
 from msgspec.json import Decoder, encode
@@ -48,9 +47,11 @@ def find(client: Client, names: Collection[str]) -> Iterator[dict[str, Any]]:
     A request for each key is slow for many names, and a whole list is slow for a few names in a
     large cluster. So each page of the list starts shortly before the next name.
     """
+    if not names:
+        return
     wanted = set(names)
     ordered = sorted(wanted)  # code points sort like the cluster's UTF-8
-    prefix = commonprefix(ordered)  # noqa: RUF071 (keys are not paths)
+    prefix = _common_prefix(ordered[0], ordered[-1])
     cursor = ""
     while (position := bisect_right(ordered, cursor)) < len(ordered):
         # `after` excludes the key itself, and every start of a name sorts before that name.
@@ -60,3 +61,10 @@ def find(client: Client, names: Collection[str]) -> Iterator[dict[str, Any]]:
         if page["next"] is None:
             return
         cursor = page["next"]
+
+
+def _common_prefix(first: str, last: str) -> str:
+    """Return the longest start of both names. Python 3.15 deprecates `os.path.commonprefix`."""
+    while not last.startswith(first):
+        first = first[:-1]
+    return first
