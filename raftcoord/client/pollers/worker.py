@@ -121,9 +121,7 @@ class PollerWorker:
             if not (is_leaving or self._once):
                 self._keep_listing()
             self._report_abandoned()
-            while (work := self._next_round()) is not None:
-                job = self._adapter.spawn(work, self._next_round)
-                self._jobs.add(job, job)
+            self._start_rounds()
             pause = min(max(self._schedule.next_due() - now(), 0.0), TICK)
             await self._adapter.wait_for_any([serving, *self._jobs.futures()], pause)
             self._jobs.collect()
@@ -190,6 +188,19 @@ class PollerWorker:
         self._failures.failed(f"the listing of poller {self._definition.name}", error)
 
     # Rounds.
+
+    def _start_rounds(self) -> None:
+        """Start jobs for the due keys, for at most one `TICK`.
+
+        On a busy machine, keys can become due faster than threads start. Without the limit, the
+        worker would then neither list its keys nor look at `stop`.
+        """
+        deadline = now() + TICK
+        while (work := self._next_round()) is not None:
+            job = self._adapter.spawn(work, self._next_round)
+            self._jobs.add(job, job)
+            if now() >= deadline:
+                return
 
     def _next_round(self) -> Work | None:
         turn = self._schedule.take()

@@ -12,6 +12,7 @@ import pytest
 
 from raftcoord import Poller
 from raftcoord.client.pollers import member, schedule, worker
+from raftcoord.client.work.adapters import BlockingAdapter
 from tests.client.harness import AsyncDriver
 from tests.client.pollers.helpers import RING, Tenants, members, statuses
 
@@ -207,6 +208,27 @@ def test_overdue_coroutine_is_cancelled_and_retried(cluster, monkeypatch, caplog
 
     AsyncDriver(cluster).run(scenario)
     assert "the call has exceeded the timeout of 0.05 s" in caplog.text
+
+
+def test_worker_lists_and_stops_although_a_key_is_always_due(driver, monkeypatch):
+    """On a busy machine, a whole round can pass while the worker starts a thread."""
+
+    def spawn_slowly(adapter, coroutine, following=None):
+        job = spawn(adapter, coroutine)
+        job.result()
+        return job
+
+    spawn = BlockingAdapter.spawn
+    monkeypatch.setattr(BlockingAdapter, "spawn", spawn_slowly)
+
+    async def scenario(d):
+        async with Tenants(d, ["a"], pause=0).working() as tenants:
+            await tenants.polls(["a"])
+            tenants.keys = ["a", "b"]
+            await tenants.polls(["b"])
+        assert tenants.has_returned
+
+    driver.run(scenario)
 
 
 def test_hanging_listing_is_reported_and_stops_no_round(driver, monkeypatch):
