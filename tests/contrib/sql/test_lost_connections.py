@@ -252,10 +252,7 @@ def test_fence_and_send(database, variant, cutter, raftcoord_cluster):
     assert count_rows(database, table) == len(effects(database))
 
 
-@through(
-    *("postgres psycopg session", "mysql django", "mariadb pymysql connection"),
-    deferred=["mariadb pymysql connection"],
-)
+@through("postgres psycopg session", "mysql django", "mariadb pymysql connection")
 def test_recovery(bank, variant, cutter, raftcoord_cluster, monkeypatch):
     monkeypatch.setattr(handover, "DELAY", 0)  # `abandon` has waited for the end of the session
     client, database = bank.client, bank.database
