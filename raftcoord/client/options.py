@@ -144,7 +144,7 @@ class StepOptions(DeliveryOptions, total=False):
             only its timeout ends them. An undo is never given up.
         abort_on: HTTP statuses from 400 to 599 that refuse a step, in addition to 409.
         undo: with `"in_order"`, a saga undoes a step only after all later ones are undone. With
-            `"overtake"`, the default, a failing undo does not delay the others.
+            `"overtake"`, the default, an undo delays the others only until its first failure.
     """
 
     vote_attempts: int | None
