@@ -136,7 +136,7 @@ def test_close_in_an_exit_function_waits_for_no_block(
     if is_limit_stated:
         program += WAITS_BRIEFLY
     output = environment.run("-W", "ignore", "-c", program, raftcoord_cluster.address)
-    assert ("its block has not ended" in output) == is_limit_stated
+    assert ("keeps locks/a until its block ends" in output) == is_limit_stated
 
 
 LATE_PATCH = """
