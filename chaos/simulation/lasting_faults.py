@@ -94,8 +94,9 @@ def heal_majority(world: World, majority: Sequence[str]) -> None:
     net.heal_all(world.hosts.keys() - names)
     for name in majority:
         heal_member(world, name)
-    # TCP retransmits up to a second after a partition has ended. Until then, these members cannot
-    # reach each other, although one of them may open a session through a leader outside.
+    # TCP retransmits up to a second after a partition has ended, and new bytes stay behind those
+    # sent on a slow link. Until then, these members cannot reach each other, although one of them
+    # may open a session through a leader outside.
     what = "the majority's links deliver again"
     world.until(lambda: not net.holds_bytes(names), recovery_time(world), what)
 

@@ -6,6 +6,7 @@ where it is defined. Nor is the conversion from a node's drifting clock. Times a
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -164,14 +165,21 @@ def drops_cancels(waiters: LockWaiters) -> bool:
     return waiters.cancel_retries >= waiters._limit
 
 
-def queueing_delay(world: World, majority: Sequence[str]) -> float:
-    """Return the time by which a narrow link delays a leader's messages to the majority.
+def late_messages(world: World, majority: Sequence[str]) -> float:
+    """Return the time by which a narrow or slow link delays a leader's messages to the majority.
 
-    Manual: operate/failures.md: "the follower notices a failure later, by as long as they queue."
+    Manual: operate/failures.md: "the follower notices a failure later, by as long as they take."
     """
     nodes = {name: world.hosts[name].node for name in majority}
     links = [(it.core.leader.id, name) for name, it in nodes.items() if it and it.core.leader]
-    return max((world.loop.net.queueing_delay(*link) for link in links), default=0.0)
+    net = world.loop.net
+    delays = [net.queueing_delay(*link) for link in links]
+    for leader, follower in links:
+        # The bound includes the majority's own links, and a distant leader must give way in time.
+        has_failed = leader not in world.alive() or leader != world.leader()
+        if has_failed and leader not in majority and math.isfinite(net.delay(leader, follower)):
+            delays.append(net.delay(leader, follower))
+    return max(delays, default=0.0)
 
 
 def further_files(files: int, sync: float) -> float:

@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 OLD = Levels(*LEVELS.steps[: LEVELS.lowest_served])
 NEW = Levels(*LEVELS.steps[:-1], {**LEVELS.steps[-1], "session.open": Change(2, ("meta",))})
 
+TOO_OLD = "upgrade this node"
+"""Part of the exit message of a node that does not support the log's level."""
+
 ORDINARY = OpenSession(5_000)
 ADVANCED = OpenSession(5_000, {"host": "a"})
 """A command that only the new build supports."""

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from chaos.simulation.cluster import allowances
+from chaos.simulation.cluster.builds import TOO_OLD
 from chaos.simulation.cluster.recovery import recovery_time, remove_limits
 from chaos.simulation.violation import Violation
 from raftcoord.commands.sessions import SessionBounds
@@ -112,6 +113,10 @@ class Holder:
         now = self._world.loop.time()
         return any(now < self._world.withheld_until.get(name, 0.0) for name in self._majority)
 
+    def _awaits_upgrade(self) -> bool:
+        """Return whether a member of the majority has exited because of an earlier downgrade."""
+        return any(TOO_OLD in (self._world.hosts[it].stopped_for or "") for it in self._majority)
+
     def _violation(self, text: str) -> Violation:
         names = " ".join(self._majority)
         return Violation("progress", f"the majority {names} {text}; {self._world.describe()}")
@@ -124,9 +129,10 @@ class Holder:
         poll = POLL * world.profile.stretch
         for _ in range(round(seconds / poll)):
             world.run(poll)
-            if self._lacks_entries() or allowances.receives_snapshot(world, self._majority):
+            has_earlier_fault = self._lacks_entries() or self._awaits_upgrade()
+            if has_earlier_fault or allowances.receives_snapshot(world, self._majority):
                 committed_at = world.loop.time()
-            delay = max(delay, allowances.queueing_delay(world, self._majority))
+            delay = max(delay, allowances.late_messages(world, self._majority))
             outage = world.loop.time() - committed_at - delay - self._time_for_files(files)
             self.longest_outage = max(self.longest_outage, outage)
             if self.longest_outage > self._bound:

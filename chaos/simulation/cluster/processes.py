@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from chaos.history import SECOND, Fault, Line
-from chaos.simulation.cluster.builds import NEW
+from chaos.simulation.cluster.builds import NEW, TOO_OLD
 from chaos.simulation.cluster.members import Member, Start
 from chaos.simulation.cluster.membership import MembershipTracker
 from chaos.simulation.cluster.participants import Participants, SimSender
@@ -205,7 +205,7 @@ class Processes:
 
     def _upgrade(self, member: Member, reason: str) -> bool:
         """Upgrade and restart an old build that exited as too old. Return whether it did."""
-        if "upgrade this node" not in reason or member.runs.highest == NEW.highest:
+        if TOO_OLD not in reason or member.runs.highest == NEW.highest:
             return False
         member.levels = NEW
         self.loop.later(self.loop.time() + RESTART_DELAY, self.start_again, member.name)

@@ -79,9 +79,15 @@ class Links:
         return (a, b) in self._cuts
 
     def holds_bytes(self, hosts: Set[str]) -> bool:
-        """Return whether bytes between two of these hosts still wait for their delivery."""
-        ends = (end for end in self._endpoints if end.held)
+        """Return whether a present or past fault delays bytes between two of these hosts."""
+        ends = (end for end in self._endpoints if end.held or self._arrives_late(end))
         return any({end.host.name, end.peer.host.name} <= hosts for end in ends)
+
+    def _arrives_late(self, source: Endpoint) -> bool:
+        """Return whether a segment is under way that would delay one sent now on a healthy link."""
+        distance = self._distances.get((source.host.name, source.peer.host.name), 0.0)
+        # The factor is a margin, because keeping segments in order can postpone one slightly.
+        return source.last_arrival > self._loop.time() + 2 * (self.latency[1] + distance)
 
     def heal_all(self, except_at: Set[str] = frozenset()) -> None:
         """End all link faults, except on the links of these hosts."""

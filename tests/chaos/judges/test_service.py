@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 import pytest
 
 from chaos.history import Invoke, Result
-from chaos.simulation.cluster.builds import OLD, ORDINARY
+from chaos.simulation.cluster.builds import OLD, ORDINARY, TOO_OLD
 from chaos.simulation.cluster.recovery import settle
 from chaos.simulation.cluster.world import World
 from chaos.simulation.judges.base import Judge
@@ -21,7 +21,7 @@ from chaos.simulation.judges.service.callbacks import Callbacks
 from chaos.simulation.judges.service.disconnects import Disconnects
 from chaos.simulation.judges.service.expiry import Expiry
 from chaos.simulation.judges.service.full_disks import FullDisks
-from chaos.simulation.judges.service.levels import TOO_OLD, FeatureLevels
+from chaos.simulation.judges.service.levels import FeatureLevels
 from chaos.simulation.judges.service.liveness import Liveness, settling_time
 from chaos.simulation.judges.service.sagas import SagaRequests
 from chaos.simulation.observer import AppliedEntry

@@ -15,14 +15,11 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.simulation.cluster import allowances
-from chaos.simulation.cluster.builds import NEW
+from chaos.simulation.cluster.builds import NEW, TOO_OLD
 from chaos.simulation.judges.base import LEVELS, Judge
 from chaos.simulation.violation import Violation
 from raftcoord.commands import Batch, FoundCluster, OpenSession, RaiseLevel, decode, level_of
 from raftcoord.consensus.raft.core import HEADER, REGULAR
-
-TOO_OLD = "upgrade this node"
-"""Part of the exit message of a node that does not support the log's level."""
 
 
 class FeatureLevels(Judge):
