@@ -2,9 +2,9 @@
 
 The bounds hold while a majority of voters can reach each other and sync, however the others
 behave. Three waits come on top: the transfer of a snapshot to one of that majority, two syncs for
-each further journal file if one lags by several, and the time for which a leader's messages queue
-on a link without enough bandwidth. The simulation demands the bounds in every run. All arguments
-and results are seconds:
+each further journal file if one lags by several, and the time that a failed leader's last messages
+take on a slow or congested link. The simulation demands the bounds in every run. All arguments and
+results are seconds:
 
 - `sync`: the slowest journal sync in that majority.
 - `round_trip`: the slowest round trip within it, at most `election_timeout`.
