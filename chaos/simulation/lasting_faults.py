@@ -89,11 +89,13 @@ def _pick_majority(world: World, rng: Random) -> list[str]:
 
 
 def heal_majority(world: World, majority: Sequence[str]) -> None:
-    """End the faults of these members and of their links, and run until those links deliver."""
+    """End the faults of these members and of their links, and run until all of them work."""
     net, names = world.loop.net, set(majority)
     net.heal_all(world.hosts.keys() - names)
     for name in majority:
         heal_member(world, name)
+    what = "the majority's members run"  # a downgraded one may first exit as too old
+    world.until(lambda: all(world.hosts[it].node for it in names), recovery_time(world), what)
     # TCP retransmits up to a second after a partition has ended, and new bytes stay behind those
     # sent on a slow link. Until then, these members cannot reach each other, although one of them
     # may open a session through a leader outside.

@@ -6,7 +6,6 @@ where it is defined. Nor is the conversion from a node's drifting clock. Times a
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -174,11 +173,10 @@ def late_messages(world: World, majority: Sequence[str]) -> float:
     links = [(it.core.leader.id, name) for name, it in nodes.items() if it and it.core.leader]
     net = world.loop.net
     delays = [net.queueing_delay(*link) for link in links]
+    # The bound includes the majority's own links, and a distant leader must give way in time.
     for leader, follower in links:
-        # The bound includes the majority's own links, and a distant leader must give way in time.
-        has_failed = leader not in world.alive() or leader != world.leader()
-        if has_failed and leader not in majority and math.isfinite(net.delay(leader, follower)):
-            delays.append(net.delay(leader, follower))
+        if leader not in majority and _has_failed(world, leader):
+            delays.append(net.time_to_arrive(leader, follower))
     return max(delays, default=0.0)
 
 
@@ -188,6 +186,14 @@ def further_files(files: int, sync: float) -> float:
     Manual: operate/failures.md: "needs 2 S for each further one."
     """
     return 2 * sync * max(files - 1, 0)
+
+
+def _has_failed(world: World, leader: str) -> bool:
+    """Return whether a node that has led is down, paused or deposed, or has a hanging disk."""
+    env = world.hosts[leader].env
+    if env is None or env.is_stalled or env.hanging:
+        return True
+    return leader not in world.alive() or leader != world.leader()
 
 
 def _round_trip(world: World) -> float:

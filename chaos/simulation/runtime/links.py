@@ -149,6 +149,12 @@ class Links:
         sent = [end.held[0][1] for end in self._between(a, b) if end.host.name == a and end.held]
         return self._loop.time() - min(sent) if sent else 0.0
 
+    def time_to_arrive(self, a: str, b: str) -> float:
+        """Return the seconds until all segments that are under way from `a` to `b` have arrived."""
+        now = self._loop.time()
+        arrivals = [end.last_arrival for end in self._between(a, b) if end.host.name == a]
+        return max([now, *arrivals]) - now
+
     def _drain(self, source: Endpoint) -> None:
         """Deliver the next segment queued on a bandwidth-limited link."""
         direction = source.host.name, source.peer.host.name

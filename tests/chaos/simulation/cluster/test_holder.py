@@ -28,17 +28,39 @@ def test_outage_counts_unless_the_majority_lacks_entries(withheld_from, seconds,
             holder.check(3 * BOUND)
 
 
-@pytest.mark.parametrize(("stall", "is_excused"), [(0.0, True), (3 * BOUND, False)])
-def test_outage_excludes_the_latency_of_a_dead_leaders_link(stall, is_excused):
+def slow_gradually(world, leader, follower):
+    """Give a link a latency of `BOUND`. A sudden rise would cause an election."""
+    for step in range(1, 21):
+        world.loop.net.slow(leader, follower, BOUND * step / 20)
+        world.run(0.5)
+
+
+@pytest.mark.parametrize("is_still_slow", [True, False])
+@pytest.mark.parametrize("failure", ["kill", "pause", "stall"])
+def test_outage_excludes_the_last_messages_of_a_failed_leader(failure, is_still_slow):
     with cluster() as (world, (leader, follower, other)):
-        # A sudden rise would look like silence, and cause an election.
-        for step in range(1, 21):
-            world.loop.net.slow(leader, follower, BOUND * step / 20)
-            world.run(0.5)
+        slow_gradually(world, leader, follower)
         holder = Holder(world, [follower, other], BOUND)
-        world.kill(leader)
+        if not is_still_slow:
+            world.loop.net.slow(leader, follower, 0.0)
+        if failure == "stall":
+            world.hosts[leader].env.stall(4 * BOUND)
+        else:
+            getattr(world, failure)(leader)
+        holder.check(3 * BOUND)
+        assert holder.longest_outage < BOUND / 2
+
+
+@pytest.mark.parametrize(("is_under_way", "stall"), [(True, 2.5 * BOUND), (False, 1.5 * BOUND)])
+def test_outage_counts_once_a_failed_leaders_messages_have_arrived(is_under_way, stall):
+    with cluster() as (world, (leader, follower, other)):
+        if is_under_way:
+            slow_gradually(world, leader, follower)
+        holder = Holder(world, [follower, other], BOUND)
+        world.pause(leader)
+        world.loop.net.slow(leader, follower, BOUND)
         world.hosts[other].env.stall(stall)
-        with nullcontext() if is_excused else pytest.raises(Violation, match="commits no renewal"):
+        with pytest.raises(Violation, match="commits no renewal"):
             holder.check(3 * BOUND)
 
 
@@ -72,3 +94,10 @@ def test_healed_majority_has_received_what_its_slow_link_delayed():
         healed_at = world.loop.time()
         heal_majority(world, [leader, follower])
         assert 1.7 < world.loop.time() - healed_at < 2.1
+
+
+def test_healed_majority_runs():
+    with cluster() as (world, (leader, follower, _)):
+        world.kill(follower)
+        heal_majority(world, [leader, follower])
+        assert world.hosts[follower].node is not None
