@@ -191,7 +191,7 @@ def further_files(files: int, sync: float) -> float:
 def _has_failed(world: World, leader: str) -> bool:
     """Return whether a node that has led is down, paused or deposed, or has a hanging disk."""
     env = world.hosts[leader].env
-    if env is None or env.is_stalled or env.hanging:
+    if env is None or env.is_stalled:
         return True
     return leader not in world.alive() or leader != world.leader()
 

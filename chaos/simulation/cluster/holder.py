@@ -122,17 +122,26 @@ class Holder:
         return Violation("progress", f"the majority {names} {text}; {self._world.describe()}")
 
     def check(self, seconds: float) -> None:
-        """Run the cluster for `seconds`, and close the session. Raises the first violation."""
+        """Run the cluster for `seconds`, and close the session. Raises the first violation.
+
+        An outage that is partly excused prolongs the run, which could otherwise end within the
+        excuse and miss that the majority never commits again.
+        """
         world = self._world
         progress, committed_at, delay = self._progress(), world.loop.time(), 0.0
         files = self._journal_files()
         poll = POLL * world.profile.stretch
-        for _ in range(round(seconds / poll)):
+        is_excused = False
+        for count in range(round((seconds + recovery_time(world)) / poll)):
+            if count >= round(seconds / poll) and not is_excused:
+                break
             world.run(poll)
             has_earlier_fault = self._lacks_entries() or self._awaits_upgrade()
             if has_earlier_fault or allowances.receives_snapshot(world, self._majority):
                 committed_at = world.loop.time()
+                is_excused = True
             delay = max(delay, allowances.late_messages(world, self._majority))
+            is_excused = is_excused or delay > 0
             outage = world.loop.time() - committed_at - delay - self._time_for_files(files)
             self.longest_outage = max(self.longest_outage, outage)
             if self.longest_outage > self._bound:
@@ -140,6 +149,7 @@ class Holder:
             if self._progress() > progress:
                 progress, committed_at, delay = self._progress(), world.loop.time(), 0.0
                 files = self._journal_files()
+                is_excused = False
         for agent in self._agents:
             agent.stop()
         # An opener at a member without a leader may still be waiting out its two requests.

@@ -151,6 +151,8 @@ class Links:
 
     def time_to_arrive(self, a: str, b: str) -> float:
         """Return the seconds until all segments that are under way from `a` to `b` have arrived."""
+        if self.is_cut(a, b):
+            return 0.0
         now = self._loop.time()
         arrivals = [end.last_arrival for end in self._between(a, b) if end.host.name == a]
         return max([now, *arrivals]) - now

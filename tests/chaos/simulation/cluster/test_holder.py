@@ -64,6 +64,19 @@ def test_outage_counts_once_a_failed_leaders_messages_have_arrived(is_under_way,
             holder.check(3 * BOUND)
 
 
+@pytest.mark.parametrize(("is_cut", "stall"), [(False, 10 * BOUND), (True, 1.5 * BOUND)])
+def test_a_short_check_outlasts_only_messages_that_can_arrive(is_cut, stall):
+    with cluster() as (world, (leader, follower, other)):
+        slow_gradually(world, leader, follower)
+        holder = Holder(world, [follower, other], BOUND)
+        world.pause(leader)
+        if is_cut:
+            world.loop.net.cut(leader, follower)
+        world.hosts[other].env.stall(stall)
+        with pytest.raises(Violation, match="commits no renewal"):
+            holder.check(1.2 * BOUND)
+
+
 @pytest.mark.parametrize(("reason", "is_excused"), [(TOO_OLD, True), ("disk failure", False)])
 def test_outage_excludes_the_upgrade_of_a_member_that_is_too_old(reason, is_excused):
     with cluster() as (world, (leader, follower, other)):
