@@ -133,7 +133,9 @@ def _claim(records: Records, *, has_ended: bool) -> list[_Checked]:
     rows = []
     with records.on_runs(writes=True) as db, db.explaining_runs():
         for (key,) in found:
-            if (row := _lock(db, key, checked_before=due)) is not None:
+            row = _lock(db, key, checked_before=due)
+            # A run may have ended since the query, and `_settle` takes an ended row for an old one.
+            if row is not None and (row.ended is None or row.ended < expired):
                 claim = f"update {db.runs_table} set checked = {db.now} where id = %s"
                 complete(db.run(claim, key))
                 rows.append(row)

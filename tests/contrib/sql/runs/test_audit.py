@@ -148,6 +148,34 @@ def test_run_that_ends_during_the_check_is_neither_lost_nor_deleted(shop, monkey
     assert shop.states("1") == ["committed"]
 
 
+@pytest.mark.parametrize("ended_by", ["worker", "operator"])
+def test_run_that_ends_before_its_row_is_claimed_keeps_that_row(shop, monkeypatch, ended_by):
+    records = recovery.Recovery(shop.client, shop.db)._records
+    on_runs = records.on_runs
+
+    def after_the_end(*, writes):
+        if writes and ended_by == "worker":
+            shop.work()
+        elif writes:
+            shop.command("close", "steps/checkout/1", "--as", "committed")
+        return on_runs(writes=writes)
+
+    shop.waiting("1")
+    if ended_by == "worker":
+        shop.pay("1")
+    else:
+        shop.forget("1")
+    shop.audit()
+    assert shop.states("1") == ["running" if ended_by == "worker" else "lost"]
+    shop.pass_time(2 * HOUR)
+    monkeypatch.setattr(records, "on_runs", after_the_end)
+    list(audit.slices(shop.client, records))
+    assert shop.states("1") == ["committed"]
+    shop.pass_time(36 * DAY)
+    shop.recover()
+    assert shop.states("1") == [None]
+
+
 @on("sqlite")
 def test_run_that_an_operator_aborts_before_its_first_step_is_not_lost(shop):
     shop.place("1")
