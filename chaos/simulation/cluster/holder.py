@@ -132,7 +132,7 @@ class Holder:
         files = self._journal_files()
         poll = POLL * world.profile.stretch
         is_excused = False
-        for count in range(round((seconds + recovery_time(world)) / poll)):
+        for count in range(round((seconds + recovery_time(world) + self._bound) / poll)):
             if count >= round(seconds / poll) and not is_excused:
                 break
             world.run(poll)

@@ -6,6 +6,7 @@ import pytest
 
 from chaos.simulation.cluster.builds import TOO_OLD
 from chaos.simulation.cluster.holder import Holder
+from chaos.simulation.cluster.recovery import recovery_time
 from chaos.simulation.lasting_faults import heal_majority
 from chaos.simulation.violation import Violation
 from tests.chaos.simulation.idle_cluster import cluster
@@ -75,6 +76,17 @@ def test_a_short_check_outlasts_only_messages_that_can_arrive(is_cut, stall):
         world.hosts[other].env.stall(stall)
         with pytest.raises(Violation, match="commits no renewal"):
             holder.check(1.2 * BOUND)
+
+
+def test_check_outlasts_an_excuse_by_a_bound_that_exceeds_the_recovery_time():
+    with cluster() as (world, (leader, follower, other)):
+        bound = 1.5 * recovery_time(world)
+        holder = Holder(world, [leader, follower], bound)
+        for name in follower, other:
+            world.hosts[name].env.stall(100 * bound)
+        world.withheld_until[follower] = world.loop.time() + 1.1 * bound
+        with pytest.raises(Violation, match="commits no renewal"):
+            holder.check(1.2 * bound)
 
 
 @pytest.mark.parametrize(("reason", "is_excused"), [(TOO_OLD, True), ("disk failure", False)])
