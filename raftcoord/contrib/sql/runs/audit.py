@@ -64,10 +64,9 @@ def slices(client: Client, records: Records) -> Iterator[None]:
     with _unless_denied(records):
         for has_ended in (False, True):
             for _ in range(0, clean_up.ROWS_PER_RUN, clean_up.SLICE):
-                if rows := _claim(records, has_ended=has_ended):
-                    _check(client, records, rows)
-                if len(rows) < clean_up.SLICE:
+                if not (rows := _claim(records, has_ended=has_ended)):
                     break
+                _check(client, records, rows)
                 yield
 
 

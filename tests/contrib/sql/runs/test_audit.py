@@ -272,6 +272,20 @@ def test_locked_row_delays_no_other(shop):
     assert shop.states("1", "2") == ["waiting", "lost"]
 
 
+@on("postgres")
+def test_locked_row_does_not_end_the_pass_after_its_slice(shop, monkeypatch):
+    monkeypatch.setattr(clean_up, "SLICE", 2)
+    shop.waiting("1", "2", "3", "4")
+    for key in "234":
+        shop.forget(key)
+    shop.pass_time(2 * HOUR)
+    first = "where id = 'steps/checkout/1'"
+    shop.database.do(f"update {shop.runs} set checked = 0 {first}")
+    execute(shop.database.connect(), f"select 1 from {shop.runs} {first} for update")
+    shop.recover()
+    assert shop.states("2", "3", "4") == ["lost"] * 3
+
+
 def test_rows_are_deleted_35_days_after_their_end_unless_a_hook_remains(shop, monkeypatch):
     def mail(message):
         if message.key.endswith("hook"):
