@@ -7,6 +7,7 @@ import pytest
 from raftcoord.client import Client, Message, Misused
 from raftcoord.contrib import sql
 from raftcoord.contrib.mysql.xa import xid_of
+from raftcoord.contrib.sql import databases
 from raftcoord.contrib.sql.identity import gid_of, prefix_of
 from raftcoord.testing import MemoryCluster
 from tests.cluster.harness import wait_for
@@ -74,6 +75,24 @@ def test_an_order_keeps_its_row_while_it_has_messages(outbox: Outbox) -> None:
     outbox.update("due = at")
     outbox.drain()
     assert outbox.seen == ["done", 1, 2, 3]
+
+
+@on("mysql", "mariadb", "sqlite")
+def test_an_order_that_is_used_during_the_clean_up_keeps_its_row(outbox, monkeypatch):
+    outbox.add(1)
+    outbox.drain()
+    age(outbox.database, "order_names", DAY)
+    records = databases.blocking(outbox.database.connect(), begins=True).records()
+    writing = records._writing
+
+    def after_use():
+        outbox.add(2)
+        outbox.database.do(f"delete from {outbox.table}")
+        return writing()
+
+    monkeypatch.setattr(records, "_writing", after_use)
+    assert records.expire_orders(1) == 1
+    assert outbox.database.do("select place from raftcoord_order_names") == [(2,)]
 
 
 @on("mysql", "mariadb")

@@ -231,7 +231,7 @@ def test_marking_a_group_waits_for_no_lock(backlog):
     records.mark_begun(marked)
     other_relay = backlog.database.connect()
     execute(other_relay, f"delete from {backlog.table} where {backlog.key} = '{locked}'")
-    assert records.mark_first_attempts([*keys, "gone"]) == set(others)
+    assert records.mark_first_attempts([*keys, "gone"]).keys() == set(others)
 
 
 @on("sqlite")
