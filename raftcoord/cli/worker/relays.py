@@ -1,7 +1,7 @@
 """The worker's relays, each of which does for one database what `tx recover --follow` does.
 
 Each relay has its own thread and connection, and the process may end in the middle of its work.
-Another relay then takes over its rows after 10 seconds.
+Another relay then takes over its rows after 12 seconds.
 
 Most pollers use their `db=` only for its fence, and their operator knows of no relay. So the relay
 of such a database is *quiet*: until it has seen a row or a prepared part, it warns only if it

@@ -87,7 +87,7 @@ def recover(
 
     A part is one database's share of a two-phase commit. The call finishes only the parts that
     this cluster's clients have prepared, and creates no tables. Run it regularly; several processes
-    may do so concurrently. If one dies, another takes over its messages after 10 seconds. The
+    may do so concurrently. If one dies, another takes over its messages after 12 seconds. The
     result has at most 100 rejected rows of each table.
 
     Rows of a `Saga` whose window in the cluster is full stay in the outbox, and are not in the

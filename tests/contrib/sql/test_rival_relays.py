@@ -1,10 +1,11 @@
-"""A relay whose first attempt outlasts its claim and fails, while a second one takes the row."""
+"""Two relays try to begin the run of one row, because the first one's claim has ended."""
 
 from unittest.mock import Mock
 
 import pytest
 
 from raftcoord.client import Client, Unavailable
+from raftcoord.client.options import RETRY_TIMEOUT
 from raftcoord.contrib.sql import delivery, recovery
 from raftcoord.errors import Forbidden
 from raftcoord.local.data.layout import free_port
@@ -51,6 +52,16 @@ def test_an_outage_leaves_no_row_in_doubt(backlog):
     with Client(f"127.0.0.1:{free_port(1)}", retry_timeout=0.1) as cut_off:
         fail_after_rival(backlog, cut_off)
     assert (backlog.marked(), backlog.outcomes()) == (0, ["sent"])
+
+
+@on("sqlite")
+def test_a_claim_outlasts_the_retries_of_a_default_client(backlog):
+    backlog.add_runs([1])
+    records = recovery.Recovery(backlog.client, backlog.db)._records
+    before = records.start_delivery().moment.time
+    records.claim(0, before, 1)
+    ((due,),) = backlog.rows("due")
+    assert due > before + RETRY_TIMEOUT + 1
 
 
 @on("sqlite")
