@@ -65,6 +65,14 @@ def test_a_claim_outlasts_the_retries_of_a_default_client(backlog):
 
 
 @on("sqlite")
+def test_a_mark_ahead_of_the_clock_counts_as_an_earlier_attempt(backlog):
+    backlog.add_runs([1])
+    backlog.update(f"began = at + {DAY}")
+    ((key,),) = backlog.rows("id")
+    assert recovery.Recovery(backlog.client, backlog.db)._records.mark_begun(key).age > 0
+
+
+@on("sqlite")
 def test_a_client_that_may_not_read_begins_a_row_in_doubt(backlog, monkeypatch):
     backlog.add_runs([1])
     backlog.update("began = at - 10")
